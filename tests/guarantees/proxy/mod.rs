@@ -12,6 +12,7 @@ mod requests;
 mod service;
 mod shards;
 mod stopping;
+mod subscribers;
 
 use serde_json::Value;
 

@@ -1,14 +1,20 @@
 //! A client of the proxy on one shard, whose slots move to another one while it has no link.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use kv_store::Index;
 use kv_store::unstable::{Slots, slot_of};
 
 use super::world::{Connection, Fault, Moment, World};
+use crate::clients::shard_positions::ShardPosition;
+use crate::node::Node;
 use crate::options::ShardOptions;
 use crate::ownership::{Outgoing, Ownership, Phase};
 use crate::planted::{Mistake, PLANTED};
+use crate::pubsub::other_shards::Progress;
 
 /// The reply for a key with the hash tag `a`, once its slot has left.
 const MOVED: &str = "-MOVED 15495 127.0.0.1:7002";
@@ -71,6 +77,34 @@ async fn freeze(world: &World) {
 fn move_at(world: &World, moment: Moment, fault: Fault, shards: &[u64]) {
     *world.cluster.ops_meanwhile.lock() = moves_to(world, shards);
     *world.cluster.faults.lock() = vec![(moment, fault)];
+}
+
+fn leader_of(world: &World) -> Arc<Node> {
+    Arc::clone(super::state::leader(world).expect("it has served a client"))
+}
+
+fn followers(world: &World) -> Vec<Arc<Node>> {
+    let leader = leader_of(world);
+    world.cluster.nodes.iter().filter(|node| !Arc::ptr_eq(node, &leader)).cloned().collect()
+}
+
+/// Shard 2 tells these nodes that its messages go on after this entry.
+fn report(nodes: &[Arc<Node>], index: u64, missed_age: Option<Duration>) {
+    for node in nodes {
+        let position = ShardPosition { log: "second".into(), index: Index::new(index) };
+        node.pubsub.note_progress_of_shard(2, Progress { position, quiet_after: Some(Index::new(index)), missed_age });
+    }
+}
+
+/// These nodes get a message of shard 2, whose text is the index of its entry.
+fn publish(nodes: &[Arc<Node>], index: u64, channel: &'static str) {
+    for node in nodes {
+        node.pubsub.deliver_from_shard(2, Index::new(index), &[[channel.into(), index.to_string().into()]]);
+    }
+}
+
+fn news(index: u64) -> String {
+    format!(">3 $7 message $4 news $2 {index} ")
 }
 
 /// The replies to pipelines that have run just before their slot left. In each, the first requests
@@ -214,17 +248,73 @@ async fn a_watch_and_a_shard_channel_notice_that_their_slot_was_elsewhere() {
 }
 
 #[tokio::test]
-async fn what_depends_on_other_shards_is_not_resumed() {
+async fn a_subscriber_gets_each_message_of_another_shard_once() {
     let (world, mut client) = start().await;
-    client.send("SUBSCRIBE news").await;
-    client.read_to(":1").await;
+    let all = &world.cluster.nodes;
+    report(all, 10, None);
+    client.ask("HELLO 3; SUBSCRIBE news").await;
+
+    // The next leader has more than the client has got.
     *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
-    world.direct().ask("PUBLISH news text").await;
-    assert_eq!(client.read_to("text").await, "(closed)");
+    publish(&followers(&world), 11, "news");
+    publish(&[leader_of(&world)], 11, "news");
+    assert_eq!(client.read_to("11").await, news(11));
+
+    // The next two leaders have less.
+    let first = leader_of(&world);
+    let lagging = followers(&world);
+    publish(&[Arc::clone(&first)], 12, "news");
+    assert_eq!(client.read_to("12").await, news(12));
+    for _ in 0..2 {
+        *world.cluster.faults.lock() = vec![(Moment::NextInput, Fault::NewTerm)];
+        assert_eq!(client.ask("PING").await, "+PONG");
+    }
+    publish(&lagging, 12, "news");
+    publish(all, 13, "news");
+    assert_eq!(client.read_to("13").await, news(13));
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn only_subscribers_of_keyspace_channels_resume_after_a_gap_of_another_shard() {
+    let (world, mut client) = start().await;
+    let all = &world.cluster.nodes;
+    report(all, 10, None);
+    client.ask("HELLO 3; PSUBSCRIBE __key*__:*").await;
+    let mut plain = world.proxied();
+    plain.ask("HELLO 3; PSUBSCRIBE __keyevent@0__:del __k*").await;
+
+    report(&followers(&world), 20, Some(Duration::ZERO));
+    *world.cluster.faults.lock() = vec![(Moment::NextInput, Fault::NewTerm)];
+    assert_eq!(client.ask("PING").await, "+PONG");
+    assert_eq!(plain.ask("PING").await, "(closed)");
     assert!(world.cluster.close_reasons.lock()[0].contains("messages of other shards"));
 
-    let mut client = world.proxied();
+    // Clients can publish on those channels too.
     client.ask("").await;
+    publish(all, 21, "__keyspace@0__:key");
+    client.read_to("21").await;
+    report(&followers(&world), 30, Some(Duration::ZERO));
+    *world.cluster.faults.lock() = vec![(Moment::NextInput, Fault::NewTerm)];
+    assert_eq!(client.ask("PING").await, "(closed)");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_resumed_subscriber_is_closed_if_a_shard_has_published_before_its_first_report() {
+    let (world, mut client) = start().await;
+    client.ask("HELLO 3; SUBSCRIBE news").await;
+    *world.cluster.faults.lock() = vec![(Moment::NextInput, Fault::NewTerm)];
+    assert_eq!(client.ask("PING").await, "+PONG");
+
+    report(&world.cluster.nodes, 10, Some(Duration::from_secs(3600)));
+    assert_eq!(client.ask("PING").await, "(closed)");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_change_for_all_shards_is_not_resumed() {
+    let (world, mut client) = start().await;
     *world.cluster.faults.lock() = vec![(Moment::NextReply, Fault::NewTerm)];
     assert_eq!(client.ask("FUNCTION FLUSH").await, "(closed)");
     world.stop().await;
