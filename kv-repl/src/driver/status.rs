@@ -57,7 +57,8 @@ pub struct ReplicaStatus {
     pub configuration: Arc<Configuration>,
     /// Whether its log has lost entries that have not been repaired from other nodes yet.
     pub is_damaged: bool,
-    /// The other nodes.
+    /// The other nodes. Once this node is a member, they are the members, the nodes that are being
+    /// added, and those in its list of peers that answer.
     pub peers: Vec<PeerStatus>,
     /// Why it cannot answer requests, if it knows a reason.
     pub obstacle: Option<Obstacle>,
@@ -286,9 +287,16 @@ pub(crate) struct PeerView {
     pub(crate) stalled_since: Option<Duration>,
     /// It was removed, and is dialed only to be told so.
     pub(crate) is_removed: bool,
+    /// A request has asked for it as a member.
+    pub(crate) is_requested: bool,
 }
 
 impl PeerView {
+    /// Whether anything runs at its address, as far as this node knows.
+    pub(crate) fn answers(&self) -> bool {
+        self.connected.is_some() || !matches!(self.problem, None | Some(PeerProblem::Unreachable { .. }))
+    }
+
     /// A connection to this member is open.
     pub(crate) fn connected(&mut self, now: Duration, member: Member) {
         self.connected = Some(member);

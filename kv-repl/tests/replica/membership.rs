@@ -115,17 +115,19 @@ async fn a_cluster_outlives_all_its_founders() {
         nodes.stop(old).await;
     }
     eventually("node 6 has the last change", || (nodes.voters(6) == [4, 5, 6]).then_some(())).await;
-    // All start at once, with a list that names a removed node. The log has the right members.
+    // All start at once, with a list that names a removed node, and one that has never been a
+    // member. The log has the right members.
     for id in [4, 5, 6] {
         nodes.stop(id).await;
     }
     for id in [4, 5, 6] {
-        nodes.open(id, [id, id - 3]).await;
+        nodes.open(id, [id, id - 3, 9]).await;
     }
     for node in nodes.running.values() {
         for new in [4, 5, 6] {
             assert!(node.get(format!("before {new}").as_bytes()).await.expect("answered").is_some());
         }
+        eventually("only the members are peers", || (node.status().peers.len() == 2).then_some(())).await;
     }
     assert_eq!(nodes.leader().await.increment(b"count", 1).await, Ok(1));
 }

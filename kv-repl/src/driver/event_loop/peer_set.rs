@@ -72,7 +72,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             if !self.link(id).is_some_and(|link| link.addresses.contains(&wanted.address)) {
                 self.dial(now, id, &wanted.address);
             }
-            self.shared.peers.lock().entry(id).and_modify(|view| view.is_removed = false);
+            if let Some(view) = self.shared.peers.lock().get_mut(&id) {
+                view.is_removed = false;
+                view.is_requested = true;
+            }
         }
     }
 

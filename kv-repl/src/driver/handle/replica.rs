@@ -22,6 +22,7 @@ use crate::driver::config::COMMAND_BYTES_MAX;
 use crate::driver::error::{ChangesError, ReadError, ReplicaCheckpointError, WriteError};
 use crate::driver::event_loop::origin::{Submission, Ticket};
 use crate::driver::events::{CoreSender, NodeEvent};
+use crate::driver::obstacle::Obstacle;
 use crate::driver::reads::{Consistency, ReadRequest};
 use crate::driver::shared::{Answer, Looking, Stage};
 use crate::driver::state::bootstrap::BootstrapRecord;
@@ -481,9 +482,16 @@ impl<S: StateMachine> Replica<S> {
         let now = self.inner.host.monotonic();
         let (role, leader) = self.inner.shared.leadership(&core);
         let leading_to = (role == Role::Leader).then_some(core.last);
-        let peers = self.inner.shared.peers.lock();
-        let peers = peers.iter().filter(|(_, view)| !view.is_removed);
-        let peers = peers.map(|(id, view)| view.status(*id, now, leading_to));
+
+        // The list of peers is only a seed. It may name a retired machine, whose removal a restored
+        // cluster has no record of. It matters while it keeps this node from serving.
+        let needs_list = !core.configuration.is_member(self.inner.me)
+            || matches!(obstacle, Some(Obstacle::Restoring | Obstacle::CheckingPeers | Obstacle::OtherCluster));
+        let is_member = |id: NodeId| core.configuration.members().any(|member| member.id == id);
+        let views = self.inner.shared.peers.lock();
+        let peers = views.iter().filter(|(_, view)| !view.is_removed);
+        let peers = peers.filter(|(id, view)| needs_list || is_member(**id) || view.is_requested || view.answers());
+        let peers = peers.map(|(id, view)| view.status(*id, now, leading_to)).collect();
         ReplicaStatus {
             me: self.inner.me,
             role,
@@ -502,7 +510,7 @@ impl<S: StateMachine> Replica<S> {
             cluster: self.cluster(),
             configuration: core.configuration,
             is_damaged: core.is_damaged,
-            peers: peers.collect(),
+            peers,
             obstacle,
             level_held_by: core.level_held_by,
             levels_known: self.inner.levels_known,
