@@ -226,6 +226,16 @@ async fn examine_machine(args: &DoctorArgs, settings: &ServeArgs) -> (Vec<Findin
     let (own, tls) = own_tls(settings.config.as_deref(), &own_addresses, &args.tls);
     let trusted = args.tls.authority().map(Path::to_owned).or_else(|| clients_authority(settings.config.as_deref()));
 
+    let access = args.access(tls.clone());
+    let own = running.and(settings.listen.local()).map(|local| match own {
+        Some(verified) => verified,
+        // The node's certificate may not be valid for its loopback address.
+        None if access.encrypts() => addresses::choose(&own_addresses.join(","), &access).to_owned(),
+        None => local,
+    });
+    let addresses: Vec<String> = own.iter().chain(&args.addr).cloned().collect();
+    let others = network::Others::find(settings, &addresses, &access);
+
     let mut findings = options::check(settings);
     findings.extend(disk::check(settings));
     findings.push(machine::open_files(settings));
@@ -233,21 +243,13 @@ async fn examine_machine(args: &DoctorArgs, settings: &ServeArgs) -> (Vec<Findin
     findings.extend(network::ports(settings, running).await);
     findings.extend(certificates::check(settings, trusted.as_deref(), tls.authority()));
     findings.extend(network::own_host(settings).await);
-    findings.extend(network::peers(settings).await);
+    findings.extend(network::peers(settings, &others).await);
     if let Some(options) = settings.archive.options() {
         findings.push(archive::check(&options).await);
     }
     if running.is_none() {
         findings.extend(production::of_stopped_node(settings));
     }
-
-    let access = args.access(tls);
-    let own = running.and(settings.listen.local()).map(|local| match own {
-        Some(verified) => verified,
-        // The node's certificate may not be valid for its loopback address.
-        None if access.encrypts() => addresses::choose(&own_addresses.join(","), &access).to_owned(),
-        None => local,
-    });
     (findings, own, access)
 }
 

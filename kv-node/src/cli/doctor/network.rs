@@ -11,6 +11,8 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::Finding;
+use crate::cli::remote::access::Access;
+use crate::cli::remote::nodes::ask;
 use crate::cli::serve::ServeArgs;
 use crate::cli::serve::listen::advice;
 use crate::cli::serve::peer_transport::{PeerTransport, PeerTransportError};
@@ -67,12 +69,39 @@ pub(super) async fn own_host(args: &ServeArgs) -> Option<Finding> {
     Some(Finding::warning(PEERS, found, "install this machine's own folder, unless it is behind NAT"))
 }
 
+/// The nodes to which this one connects.
+pub(super) struct Others {
+    /// Their ids and peer addresses.
+    nodes: Vec<(u64, String)>,
+    /// Whether they are from `--peers`, which may list nodes that have left since.
+    are_seeds: bool,
+}
+
+impl Others {
+    /// Asks the running nodes at these client addresses, until one is of this node's cluster.
+    pub(super) fn find(args: &ServeArgs, addresses: &[String], access: &Access) -> Others {
+        let own = args.id.find(&args.peers).ok().map(|(id, address)| (id, address.to_owned()));
+        let statuses = addresses.iter().filter_map(|address| ask(address, access).ok());
+        let mut records = statuses.filter(|status| status.member.is_some()).map(|status| {
+            let peers = status.peers.into_iter().map(|peer| (peer.id, peer.peer_addr));
+            peers.chain([(status.id, status.peer_addr)]).collect::<Vec<_>>()
+        });
+
+        // An address may be that of another shard.
+        let record = records.find(|nodes| own.as_ref().is_some_and(|own| nodes.contains(own)));
+        let are_seeds = record.is_none();
+        let mut nodes = record.unwrap_or_else(|| args.peers.clone());
+        nodes.retain(|(id, _)| own.as_ref().is_none_or(|(own_id, _)| id != own_id));
+        Others { nodes, are_seeds }
+    }
+}
+
 /// Connects to each of the other nodes, and ends the connection.
-pub(super) async fn peers(args: &ServeArgs) -> Vec<Finding> {
+pub(super) async fn peers(args: &ServeArgs, others: &Others) -> Vec<Finding> {
     let transport = PeerTransport::of_command(args.cluster_key_file.as_deref(), args.peer_tls.as_ref());
     match transport.and_then(|transport| transport.in_transition_if(args.peer_transition)) {
-        Ok(PeerTransport::Plain(tcp)) => knock_at_all(args, &tcp).await,
-        Ok(PeerTransport::Tls(tls)) => knock_at_all(args, &*tls).await,
+        Ok(PeerTransport::Plain(tcp)) => knock_at_all(others, &tcp).await,
+        Ok(PeerTransport::Tls(tls)) => knock_at_all(others, &*tls).await,
         Err(PeerTransportError::Certificates(_)) => {
             vec![Finding::skipped(PEERS, "not checked without valid certificates", "fix the certificates first")]
         }
@@ -86,10 +115,10 @@ pub(super) async fn peers(args: &ServeArgs) -> Vec<Finding> {
     }
 }
 
-async fn knock_at_all(args: &ServeArgs, transport: &impl Transport) -> Vec<Finding> {
-    let own = args.id.find(&args.peers).ok().map(|(id, _)| id);
-    let others = args.peers.iter().filter(|(id, _)| Some(*id) != own);
-    join_all(others.map(async |(id, address)| judge(*id, address, knock(transport, address).await))).await
+async fn knock_at_all(others: &Others, transport: &impl Transport) -> Vec<Finding> {
+    let check =
+        async |(id, address): &(u64, String)| judge(*id, address, knock(transport, address).await, others.are_seeds);
+    join_all(others.nodes.iter().map(check)).await
 }
 
 async fn knock(transport: &impl Transport, address: &str) -> io::Result<()> {
@@ -100,7 +129,7 @@ async fn knock(transport: &impl Transport, address: &str) -> io::Result<()> {
     }
 }
 
-fn judge(id: u64, address: &str, knocked: io::Result<()>) -> Finding {
+fn judge(id: u64, address: &str, knocked: io::Result<()>, is_seed: bool) -> Finding {
     match knocked {
         Ok(()) => Finding::ok(PEERS, format!("node {id} accepts connections at {address}")),
         Err(error) if Mismatch::of(&error).is_some() => {
@@ -114,7 +143,14 @@ fn judge(id: u64, address: &str, knocked: io::Result<()>) -> Finding {
             Finding::problem(PEERS, format!("TLS handshake with node {id} at {address} failed: {error}"), advice)
         }
         Err(error) => {
-            let advice = format!("start node {id}, correct its address in --peers, or open the port in the firewall");
+            let advice = if is_seed {
+                format!(
+                    "if node {id} was removed, ignore this. Otherwise start it, correct its address in --peers, or \
+                     open the port in the firewall"
+                )
+            } else {
+                format!("start node {id}, or open the port in the firewall")
+            };
             Finding::warning(PEERS, format!("node {id} is unreachable at {address}: {error}"), advice)
         }
     }
@@ -127,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_down_is_no_problem_of_this_one() {
-        let judged = |knocked| judge(2, "db2:7101", knocked).level;
+        let judged = |knocked| judge(2, "db2:7101", knocked, false).level;
         assert_eq!(judged(Ok(())), Level::Ok);
         assert_eq!(judged(Err(io::ErrorKind::ConnectionRefused.into())), Level::Warning);
         assert_eq!(judged(Err(io::ErrorKind::InvalidData.into())), Level::Problem);

@@ -90,7 +90,7 @@ fn peers(id: u64, peers: &[(u64, String)]) -> Vec<Finding> {
         findings.push(problem(format!("--peers does not list this node (id {id})")));
     }
     if findings.is_empty() {
-        findings.push(Finding::ok(CHECK, format!("node {id} of {}", peers.len())));
+        findings.push(Finding::ok(CHECK, format!("this is node {id}")));
     }
     findings
 }

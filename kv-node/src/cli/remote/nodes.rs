@@ -93,12 +93,16 @@ pub(crate) fn discover(address: &str, access: &Access) -> Result<Vec<NodeReport>
     let first = ask(address, access)?;
     let mut reports = BTreeMap::new();
     let mut asked = BTreeSet::from([address.to_owned(), first.addr.clone()]);
+    let mut recorded: BTreeSet<u64> = recorded_peers(&first).collect();
     // The address that a node announces may not work from this machine; this one does.
     add_report(&mut reports, first, address);
     while let Some((id, next)) = next_to_ask(&reports, &asked) {
         asked.insert(next.clone());
         match ask(&next, access) {
-            Ok(status) if status.id == id => add_report(&mut reports, status, &next),
+            Ok(status) if status.id == id => {
+                recorded.extend(recorded_peers(&status));
+                add_report(&mut reports, status, &next);
+            }
             Err(error) if error.is_refusal() => {
                 reports.entry(id).and_modify(|report| report.refusal = Some(error.to_string()));
             }
@@ -107,8 +111,17 @@ pub(crate) fn discover(address: &str, access: &Access) -> Result<Vec<NodeReport>
     }
 
     let mut reports: Vec<NodeReport> = reports.into_values().collect();
+    if reports.iter().any(|report| report.member.is_some()) {
+        reports.retain(|report| report.runs() || recorded.contains(&report.id));
+    }
     correct_lags(&mut reports);
     Ok(reports)
+}
+
+/// The peers that a member names. A node that waits to be added knows only its `--peers`, which may
+/// list retired machines.
+fn recorded_peers(status: &NodeStatus) -> impl Iterator<Item = u64> {
+    status.peers.iter().filter(|_| status.member.is_some()).map(|peer| peer.id)
 }
 
 /// A node that is cut off does not know what it lacks, but the others do. Nodes that serve keep
