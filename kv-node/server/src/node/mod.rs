@@ -49,7 +49,7 @@ use crate::clients::list::own_lines;
 use crate::clients::monitors::Monitors;
 use crate::clients::pause::Pause;
 use crate::clients::places::Places;
-use crate::clients::stranded_proxies::StrandedProxies;
+use crate::clients::proxies::Proxies;
 use crate::clients::threads::Threads;
 use crate::eviction::Eviction;
 use crate::export::Replicas;
@@ -126,7 +126,7 @@ pub struct Node {
 
     pub(crate) connections: Arc<Connections>,
     pub(crate) attachments: Attachments,
-    pub(crate) stranded_proxies: StrandedProxies,
+    pub(crate) proxies: Proxies,
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) monitors: Arc<Monitors>,
     pub(crate) pause: Pause,
@@ -191,7 +191,7 @@ impl Node {
                 scripts: ScriptCache::default(),
                 turns: Arc::default(),
                 attachments: Attachments::default(),
-                stranded_proxies: StrandedProxies::default(),
+                proxies: Proxies::default(),
                 buffers: Arc::new(Buffers::new(connections.clone(), &options)),
                 monitors: Arc::new(Monitors::new(connections.clone(), access.users_fetcher())),
                 pause: Pause::default(),

@@ -199,7 +199,7 @@ impl Facts {
             empty_start: node.replication.empty_start(),
             is_rolled_back: node.replication.rollback_guard() == rollback::Guard::Held,
             import: ImportStatus::of(node),
-            stranded_proxies: node.stranded_proxies.most_awaited(),
+            stranded_proxies: node.proxies.most_awaited(),
             status,
         }
     }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::auth::client_tls::ClientTls;
 use crate::auth::users::{DEFAULT_USER, User};
+use crate::clients::proxies::SeenProxy;
 use crate::node::Node;
 use crate::node::edited_options::values_in_effect;
 use crate::options::Configured;
@@ -33,6 +34,9 @@ pub struct Setup {
     /// What the cluster has for these. Empty unless the node has caught up.
     #[serde(default)]
     pub values_in_effect: Values,
+    /// The proxies that are connected to the node. `None` from release 0.1.6.
+    #[serde(default)]
+    pub proxies: Option<Vec<SeenProxy>>,
 }
 
 /// The protections that an operator can undo while a cluster runs.
@@ -81,6 +85,7 @@ impl Setup {
             },
             given_options: given_options.clone(),
             values_in_effect: if node.replication.has_caught_up() { values_in_effect(node) } else { Values::new() },
+            proxies: Some(node.proxies.list()),
         }
     }
 }

@@ -220,6 +220,7 @@ pub mod status {
     }
 
     pub mod setup {
+        pub use crate::clients::proxies::SeenProxy;
         pub use crate::status::setup::{Protections, Setup, Storage};
     }
 

@@ -4,6 +4,7 @@
 //! In return, a proxy says if it keeps to another cluster, so that the operator hears of that.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -17,9 +18,10 @@ use tokio::time::sleep;
 
 use super::send;
 use crate::access::protection::{Admission, REFUSAL};
+use crate::clients::proxies::SeenProxy;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::join_address;
+use crate::options::{join_address, split_address};
 use crate::replication::succession::{predecessors, short_id};
 use crate::session::stream::{ClientStream, Half};
 use crate::shards::map::Member;
@@ -58,7 +60,8 @@ pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Clie
     let mut leadership = node.attachments.watch_leadership();
     let mut tried_version = None;
     let mut received = BytesMut::new();
-    let mut stranded = None;
+    let mut keeps_to = None;
+    let entry = node.proxies.entry(client.connection.id);
     loop {
         client.follow_rules();
         // A node that is starting may not know the user yet.
@@ -69,6 +72,12 @@ pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Clie
         leadership.mark_unchanged();
         let status = status(&mut client, asked).await;
         let is_starting = !status.leads && node.backend.role() == Role::Leader;
+        entry.set(SeenProxy {
+            host: host_of(&client),
+            learns_members: !client.needs_auth,
+            is_refused: !status.refusal.is_empty(),
+            keeps_to: keeps_to.clone(),
+        });
         if send(&mut stream, ToProxy::Status(status)).await.is_err() {
             return;
         }
@@ -79,12 +88,16 @@ pub(super) async fn serve<S: ClientStream>(mut stream: Half<S>, mut client: Clie
             () = sleep(if is_starting { STARTING_INTERVAL } else { STATUS_INTERVAL }) => {}
             kept = next_kept_cluster(&mut stream, &mut received) => {
                 let Ok(kept) = kept else { return };
-                drop(stranded.take());
-                let kept = kept.filter(|_| !client.admission_pending);
-                stranded = kept.map(|cluster| node.stranded_proxies.add(client.connection.id, cluster));
+                keeps_to = kept.filter(|_| !client.admission_pending);
             }
         }
     }
+}
+
+/// A port on all interfaces shows an IPv4 client with an IPv6 address.
+fn host_of(client: &Client) -> String {
+    let (host, _) = split_address(&client.connection.endpoints.client);
+    host.parse::<IpAddr>().map_or_else(|_| host.to_owned(), |address| address.to_canonical().to_string())
 }
 
 /// Waits until the proxy names the other cluster that it keeps to, or none. The end of the

@@ -9,6 +9,7 @@ mod checks;
 mod differences;
 mod options;
 mod protections;
+mod proxies;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -57,6 +58,7 @@ fn judge(Survey { nodes, gaps, remarks }: Survey) -> Vec<Finding> {
 
     findings.extend(checks::conditions(&nodes));
     findings.extend(differences::check(&nodes));
+    findings.extend(proxies::check(&nodes));
     findings
 }
 

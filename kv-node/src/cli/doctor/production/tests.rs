@@ -3,7 +3,7 @@
 use kv_node_archive::ArchiveStatus;
 use kv_server::unstable::auth::peers::PeerProtection;
 use kv_server::unstable::status::memory::MemoryStatus;
-use kv_server::unstable::status::setup::{Setup, Storage};
+use kv_server::unstable::status::setup::{SeenProxy, Setup, Storage};
 use kv_store::integrity::HashFunction;
 use serde_json::json;
 
@@ -59,6 +59,30 @@ fn found(nodes: impl Into<Vec<Node>>, level: Level) -> Vec<String> {
     let findings = judge(Survey { nodes: nodes.into(), ..Survey::default() });
     let findings = findings.iter().filter(|finding| finding.level == level);
     findings.map(|finding| format!("{}: {}", finding.check, finding.found)).collect()
+}
+
+#[test]
+fn each_host_with_a_proxy_is_listed_once() {
+    let proxy = |host: &str, learns_members, is_refused| SeenProxy {
+        host: host.into(),
+        learns_members,
+        is_refused,
+        keeps_to: None,
+    };
+    let nodes = || {
+        let mut nodes = [1, 2, 3].map(good_node);
+        setup(&mut nodes[0]).proxies = Some(vec![proxy("a", true, false), proxy("b", false, false)]);
+        setup(&mut nodes[1]).proxies = Some(vec![proxy("a", true, false), proxy("c", true, true)]);
+        setup(&mut nodes[2]).proxies = Some(vec![proxy("a", false, false)]);
+        nodes[2].report.problems = Some(vec!["it is loading".to_owned()]);
+        nodes
+    };
+    assert!(found(nodes(), Level::Ok).contains(&"proxies: proxies are connected from a, b, c".to_owned()));
+    let expected = [
+        "proxies: the cluster serves no clients of a proxy on c",
+        "proxies: a proxy on b has no valid login, so it learns only the leader's address",
+    ];
+    assert_eq!(found(nodes(), Level::Warning), expected);
 }
 
 #[test]
