@@ -35,6 +35,7 @@ pub(crate) async fn run(proxy: &Arc<Proxy>) {
     let mut tasks = JoinSet::new();
     let mut watched = BTreeMap::<String, AbortHandle>::new();
     let mut warnings = BTreeMap::new();
+    let has_login = !proxy.dialer.login().is_ok_and(|login| login.passwords.is_empty());
     loop {
         let wanted = reports.addresses();
         for (address, task) in watched.extract_if(.., |address, _| !wanted.contains(address)) {
@@ -67,7 +68,7 @@ pub(crate) async fn run(proxy: &Arc<Proxy>) {
                 passed_over.send_replace(now);
             }
         }
-        let warning = reports.warning(&address);
+        let warning = reports.warning(&address, has_login);
         if warnings.insert(address.clone(), warning.clone()).flatten() != warning
             && let Some(problem) = warning
         {

@@ -220,17 +220,20 @@ impl Reports {
     }
 
     /// What an operator should know about an address.
-    pub(super) fn warning(&self, address: &str) -> Option<String> {
+    pub(super) fn warning(&self, address: &str, has_login: bool) -> Option<String> {
         let status = match self.by_address.get(address)? {
             Ok((status, _)) => status,
             Err(failure) => return Some(failure.to_string()),
         };
         if self.is_stranger(status) {
             Some(self.advice(address).unwrap_or_else(|| "it belongs to another cluster, and is ignored".to_owned()))
-        } else if status.address.is_empty() {
-            Some("it names the members only after a login with --password-file, so keep --addr up to date".to_owned())
-        } else {
+        } else if !status.leads || !status.refusal.is_empty() || !status.address.is_empty() {
+            // Only a leader is sure to know the users. Another node may be starting, or empty.
             None
+        } else if has_login {
+            Some("it has refused the login, and does not name the members: create the proxy's user".to_owned())
+        } else {
+            Some("it names the members only after a login with --password-file, so keep --addr up to date".to_owned())
         }
     }
 }

@@ -40,6 +40,18 @@ fn three() -> Reports {
 }
 
 #[test]
+fn only_a_leader_shows_that_a_login_is_missing_or_wrong() {
+    let mut reports = three();
+    let leader = naming(status("x", 1, true), "a", &["b", "c"]);
+    leaders(&mut reports, vec![("a", leader), ("b", status("x", 1, false)), ("c", status("", 0, false))]);
+    assert_eq!(["a", "b", "c"].map(|address| reports.warning(address, true)), [None, None, None]);
+
+    leaders(&mut reports, vec![("a", status("x", 1, true))]);
+    assert!(reports.warning("a", true).is_some_and(|warning| warning.contains("refused the login")));
+    assert!(reports.warning("a", false).is_some_and(|warning| warning.contains("--password-file")));
+}
+
+#[test]
 fn a_later_leader_replaces_one_that_is_silent() {
     let arrivals = vec![("a", status("x", 1, true)), ("b", status("x", 1, false)), ("c", status("x", 2, true))];
     assert_eq!(leaders(&mut three(), arrivals), ["-", "a", "c"]);
