@@ -1,4 +1,4 @@
-//! `kv-node member`: lists the nodes of a cluster, adds and removes them.
+//! `kv-node member`: lists the nodes of a cluster, adds, removes and replaces them.
 
 use std::process::ExitCode;
 use std::thread::sleep;
@@ -9,6 +9,7 @@ use kv_node_resp::Frame;
 use serde_json::{Value, json};
 use thiserror::Error;
 
+use super::member_replace::{self, ReplaceArgs};
 use super::member_set::{self, SetArgs};
 use super::remote::access::Access;
 use super::remote::client::{Client, ClientError};
@@ -75,6 +76,9 @@ enum MemberCommand {
         #[command(flatten)]
         access: Access,
     },
+    /// Replace the nodes of one machine with those of another, in all shards. Each new node catches
+    /// up before the old one is removed. If the command is interrupted, run it again.
+    Replace(ReplaceArgs),
     /// Make these nodes the voters, and remove all others. Run the command before you start the new
     /// nodes and stop the removed ones. It is safe to repeat.
     Set(SetArgs),
@@ -90,19 +94,24 @@ pub(super) enum LeaderError {
     LeaderLost(ClientError),
 }
 
+impl LeaderError {
+    /// Whether the leader has accepted the change, and has not completed it yet.
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(self, LeaderError::Client(ClientError::Refused { text, .. }) if text.starts_with("PENDING "))
+    }
+}
+
 pub(super) fn run(args: &MemberArgs) -> ExitCode {
     let (addr, access, request, done) = match &args.change {
         MemberCommand::List { addr, json, access } => return list(addr, access, *json),
+        MemberCommand::Replace(args) => return member_replace::run(args),
         MemberCommand::Set(args) => return member_set::run(args),
         MemberCommand::Add { node: (id, address), addr, learner, access } => {
-            let mut request = vec!["KV.ADDMEMBER".to_owned(), id.to_string(), address.clone()];
-            request.extend(learner.then(|| "LEARNER".to_owned()));
             let role = if *learner { "learner" } else { "voter" };
-            (addr, access, request, format!("node {id} is a {role} in the cluster"))
+            (addr, access, add_request(*id, address, *learner), format!("node {id} is a {role} in the cluster"))
         }
         MemberCommand::Remove { id, addr, access } => {
-            let request = vec!["KV.REMOVEMEMBER".to_owned(), id.to_string()];
-            (addr, access, request, format!("node {id} was removed from the cluster: stop it now"))
+            (addr, access, remove_request(*id), format!("node {id} was removed from the cluster: stop it now"))
         }
     };
     match ask_the_leader(addr, access, &request) {
@@ -115,6 +124,16 @@ pub(super) fn run(args: &MemberArgs) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+pub(super) fn add_request(id: u64, peer_address: &str, is_learner: bool) -> Vec<String> {
+    let mut request = vec!["KV.ADDMEMBER".to_owned(), id.to_string(), peer_address.to_owned()];
+    request.extend(is_learner.then(|| "LEARNER".to_owned()));
+    request
+}
+
+pub(super) fn remove_request(id: u64) -> Vec<String> {
+    vec!["KV.REMOVEMEMBER".to_owned(), id.to_string()]
 }
 
 fn list(through: &str, access: &Access, as_json: bool) -> ExitCode {

@@ -26,6 +26,7 @@ mod leader;
 mod log;
 mod man;
 mod member;
+mod member_replace;
 mod member_set;
 mod owner;
 mod proxy;

@@ -1,5 +1,6 @@
 //! The machines of a cluster: their addresses as people write them, and whether they fit together.
 
+use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
 use kv_server::unstable::options::join_address;
@@ -9,7 +10,7 @@ use crate::cli::doctor::is_loopback;
 
 pub(super) const CLIENT_PORT: u16 = 7001;
 /// How much higher the peer port is than the client port, as in `kv-node cluster`.
-const PEER_PORT_OFFSET: u16 = 100;
+pub(in crate::cli) const PEER_PORT_OFFSET: u16 = 100;
 /// How much higher the HTTP port is. Port 9100 would collide with Prometheus' node exporter.
 const HTTP_PORT_OFFSET: u16 = 200;
 /// The systemd unit gives a node no permission to bind a lower port.
@@ -19,10 +20,10 @@ pub(super) const FOLDER_PREFIX: &str = "kv-node-";
 
 /// A host name or an IP address, perhaps with a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Host {
+pub(in crate::cli) struct Host {
     /// In lower case, and without brackets.
-    pub(super) name: String,
-    pub(super) port: Option<u16>,
+    pub(in crate::cli) name: String,
+    pub(in crate::cli) port: Option<u16>,
 }
 
 /// Where a node runs.
@@ -37,7 +38,7 @@ pub(super) struct Machine {
 
 impl Host {
     /// Reads `HOST`, `HOST:PORT`, `IPV6` or `[IPV6]:PORT`; for clap.
-    pub(super) fn parse(text: &str) -> Result<Host, String> {
+    pub(in crate::cli) fn parse(text: &str) -> Result<Host, String> {
         let text = text.trim();
         if text.contains('/') {
             return Err("expected HOST or HOST:PORT, without a scheme or a path".to_owned());
@@ -64,6 +65,15 @@ impl Host {
                 Err("neither a host name nor an IP address".to_owned())
             }
             _ => Ok(Host { name, port }),
+        }
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.port {
+            Some(port) => f.write_str(&join_address(&self.name, port)),
+            None => f.write_str(&self.name),
         }
     }
 }
