@@ -171,6 +171,10 @@ fn a_refused_command_names_the_cause_and_changes_nothing() {
         ("--add db4 --dir .", "has no folder of a node"),
         ("--add db4 --max-memory 1gb", "cannot be used with"),
         ("--add db4", "authority.key is missing"),
+        ("--replace db1 db4", "authority.key is missing"),
+        ("--replace db1", "2 values required"),
+        ("--remove-shard 1", "is the only one"),
+        ("--remove-shard 2", "node of shard 2"),
         ("--renew", "authority.key is missing"),
         ("--renew db4", "cannot be used with"),
     ] {
@@ -227,6 +231,38 @@ fn a_new_node_joins_only_the_shard_that_is_named() {
     assert!(init(home.path(), "--add db4 --shard 3").is_err_and(|refusal| refusal.contains("node of shard 3")));
     init(home.path(), "--add db4 --shard 1").expect("valid");
     expect_lines(&config("db4"), &["id = 4", "shard = 1", r#"peers = ["1=db1:7101", "2=db2:7101", "4=db4:7101"]"#]);
+}
+
+#[test]
+fn retired_machines_and_shards_leave_the_files() {
+    let home = tempfile::tempdir().expect("a directory");
+    let setup = home.path().join("kv-setup");
+    init(home.path(), &format!("db1 db2 db3 {FLAGS} --shards 3")).expect("valid");
+    let untouched = files(&setup);
+    for (line, cause) in [
+        ("--replace db9 db4", "no folder is that of db9"),
+        ("--replace db1 db2", "already the folder of that node"),
+        ("--replace db1 db1", "already the folder of that node"),
+    ] {
+        assert!(init(home.path(), line).is_err_and(|printed| printed.contains(cause)), "{line}");
+        assert!(files(&setup) == untouched, "{line}");
+    }
+
+    init(home.path(), "--remove-shard 2").expect("valid");
+    let printed = init(home.path(), "--replace db3 db4").expect("valid");
+    assert!(printed.contains("member replace db3 db4:7001 --config /etc/kv/shard-1.toml"), "{printed}");
+    assert!(!setup.join("kv-node-db3").exists() && !setup.join("kv-node-db1/shard-2.toml").exists());
+
+    let shard_peers =
+        r#"shard-peers = ["1=db1:7101", "1=db2:7101", "1=db4:7101", "3=db1:7103", "3=db2:7103", "3=db4:7102"]"#;
+    let peers = r#"peers = ["7=db1:7103", "8=db2:7103", "11=db4:7102"]"#;
+    expect_lines(&setup.join("kv-node-db4/shard-3.toml"), &["join = true", "leader-priority = 1", peers, shard_peers]);
+    // A restored shard looks for the others at these addresses.
+    expect_lines(&setup.join("kv-node-db1/shard-1.toml"), &[&shard_peers.replace("1=db4", "1=db3")]);
+    for host in ["db1", "db4"] {
+        expect_lines(&setup.join(format!("kv-node-{host}/install.sh")), &["units='kv-node@1 kv-node@3'"]);
+    }
+    expect_lines(&setup.join("proxy/proxy.env"), &["KV_ADDR=db1:7001,db2:7001,db1:7003,db2:7003,db4:7001,db4:7002"]);
 }
 
 #[test]

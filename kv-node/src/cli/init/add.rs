@@ -8,7 +8,7 @@ use super::machine::{Host, Machine};
 use super::node::{self, INSTALLER, Signer};
 use super::placement::{self, Placed};
 use super::steps::{self, Steps};
-use super::{InitError, existing};
+use super::{InitError, existing, seeds};
 use crate::cli::settings::Values;
 
 /// Settings that are right only for the node that has them.
@@ -20,20 +20,10 @@ pub(super) fn add(dir: &Path, host: &Host, shard: Option<u64>) -> Result<String,
     let mut all = existing::placed(&existing);
     let model = newest_of_shard(&existing, shard)?;
 
-    let id = existing::next_id(&existing);
-    let (machine, folder) = place(id, host, &model.node, model.node.shard, &all).map_err(InitError::Invalid)?;
-    if let Some(same) = existing.iter().find(|old| old.node.machine.client_address() == machine.client_address()) {
-        return Err(InitError::Invalid(format!(
-            "{} is already the folder of that node. To replace its machine or its disk, install that folder again",
-            same.dir.display()
-        )));
-    }
-    let new = Placed { machine, folder, is_preferred: false, ..model.node.clone() };
-    new.check_beside(&all).map_err(InitError::Invalid)?;
+    let new = place_new(existing::next_id(&existing), host, &model.node, &existing, &[])?;
     all.push(new.clone());
 
-    let mut settings = inherited_settings(model);
-    settings.insert("join".to_owned(), "true".to_owned());
+    let settings = joining_settings(model, &all);
     Addition::new(dir, &new, settings, &all, model, &existing::signer(dir)?)?.write()?;
     let steps = Steps { dir, uses_unit: model.dir.join(INSTALLER).exists() };
     Ok(steps::after_add(&steps, &all, &new, &model.dir))
@@ -53,6 +43,38 @@ pub(super) fn inherited_settings(model: &Existing) -> Values {
     let mut settings = model.settings.clone();
     settings.retain(|name, _| !NOT_INHERITED.contains(&name.as_str()));
     settings
+}
+
+/// The settings of a node that joins the shard of `model`, among `all` nodes.
+pub(super) fn joining_settings(model: &Existing, all: &[Placed]) -> Values {
+    let mut settings = inherited_settings(model);
+    settings.insert("join".to_owned(), "true".to_owned());
+    if let Some(listed) = settings.get_mut("shard-peers") {
+        *listed = seeds::shard_peers(listed, all, None);
+    }
+    settings
+}
+
+/// A new node in the shard of `model`. `added` are the new nodes before it.
+pub(super) fn place_new(
+    id: u64,
+    host: &Host,
+    model: &Placed,
+    existing: &[Existing],
+    added: &[Placed],
+) -> Result<Placed, InitError> {
+    let all = [&existing::placed(existing)[..], added].concat();
+    let (machine, folder) = place(id, host, model, model.shard, &all).map_err(InitError::Invalid)?;
+    if let Some(same) = existing.iter().find(|old| old.node.machine.client_address() == machine.client_address()) {
+        return Err(InitError::Invalid(format!(
+            "{} is already the folder of that node. To replace its machine or its disk, install that folder again",
+            same.dir.display()
+        )));
+    }
+
+    let new = Placed { machine, folder, is_preferred: false, ..model.clone() };
+    new.check_beside(&all).map_err(InitError::Invalid)?;
+    Ok(new)
 }
 
 /// The addresses and the folder of a new node of this shard. A machine that has only nodes of other
@@ -106,7 +128,8 @@ impl Addition {
         signer: &Signer,
     ) -> Result<Addition, InitError> {
         let neighbors: Vec<&Placed> = all.iter().filter(|node| node.folder == new.folder).collect();
-        let is_new_folder = neighbors.len() == 1;
+        let path = dir.join(&new.folder);
+        let is_new_folder = !path.exists();
 
         let mut files = Folder::default();
         if is_new_folder {
@@ -117,7 +140,14 @@ impl Addition {
             files.add_public(INSTALLER, node::installer(&neighbors, &settings));
         }
         files.add_public(&new.config, node::config(new, all, settings));
-        Ok(Addition { path: dir.join(&new.folder), files, is_new_folder })
+        Ok(Addition { path, files, is_new_folder })
+    }
+
+    /// The files of both, which are for the same folder.
+    pub(super) fn merge(mut self, other: Addition) -> Addition {
+        assert_eq!(self.path, other.path, "the nodes of one machine share a folder");
+        self.files.add_folder("", other.files);
+        self
     }
 
     pub(super) fn write(&self) -> Result<(), InitError> {

@@ -11,8 +11,7 @@ use super::folder::Folder;
 use super::node::{self, DATA_DIR, INSTALLER, SHARDS_DATA_DIR};
 use super::placement::{self, Placed};
 use super::steps::Steps;
-use super::{InitArgs, InitError, create, services, shard_steps};
-use crate::cli::serve::parse_peer;
+use super::{InitArgs, InitError, create, seeds, services, shard_steps};
 use crate::cli::settings::CONFIG_DIR;
 
 /// Returns what to do next.
@@ -30,16 +29,14 @@ pub(super) fn add_shard(args: &InitArgs) -> Result<String, InitError> {
     settings.extend(node::shard_settings(shard, &all));
     let addition = |node| Addition::new(dir, node, settings.clone(), &all, model, &signer);
     let additions = new.iter().map(addition).collect::<Result<Vec<_>, _>>()?;
-    let mut edits = existing.iter().map(|old| list_shard(old, &all, &new)).collect::<Result<Vec<_>, _>>()?;
+    let mut edits = existing.iter().map(|old| seeds::list_shards(old, &all, None)).collect::<Result<Vec<_>, _>>()?;
     let proxy_edit = open_shard_ports(&dir.join("proxy"))?;
     let stale_proxies = proxy_edit.is_some().then_some(&args.proxy[..]);
     edits.extend(proxy_edit);
 
     // The edits come first, because a second run can repeat them.
     let unfinished = |error: InitError| InitError::UnfinishedShard { shard, source: Box::new(error) };
-    for (path, files) in edits {
-        files.replace_in(&path).map_err(InitError::of_file(&path)).map_err(unfinished)?;
-    }
+    seeds::write(edits).map_err(unfinished)?;
     additions.iter().try_for_each(Addition::write).map_err(unfinished)?;
 
     let steps = Steps { dir, uses_unit: model.dir.join(INSTALLER).exists() };
@@ -81,45 +78,6 @@ fn data_parent_like(model: &Placed) -> String {
         None if model.data_dir.starts_with(CONFIG_DIR) => node::in_folder("shards"),
         None => model.data_dir.clone(),
     }
-}
-
-/// The files of an earlier node that change with a new shard. Only two lines of its configuration
-/// do, so that the operator's comments stay, and its installer can tell the change from others.
-fn list_shard(old: &Existing, all: &[Placed], new: &[Placed]) -> Result<(PathBuf, Folder), InitError> {
-    let path = old.dir.join(&old.node.config);
-    let text = fs::read_to_string(&path).map_err(InitError::of_file(&path))?;
-
-    let own = placement::shard_peers(&placement::of_shard(all, old.node.shard));
-    let listed = old.settings.get("shard-peers").unwrap_or(&own).split(',');
-    let is_other = |peer: &&str| parse_peer(peer).is_ok_and(|(shard, _)| shard != new[0].shard);
-    let peers: Vec<String> =
-        listed.filter(is_other).map(str::to_owned).chain(new.iter().map(Placed::as_shard_peer)).collect();
-    let peers = node::line("shard-peers", &peers.join(","));
-
-    let is_whole_line = |line: &&str| {
-        line.starts_with("shard-peers =") && !line.contains('[')
-            || line.starts_with("shard-peers = [") && line.contains(']')
-    };
-    let text = match text.split_inclusive('\n').find(is_whole_line) {
-        Some(line) => text.replacen(line, &peers, 1),
-        None if !old.has_shard_option() => {
-            format!("{}\n{}{peers}", text.trim_end_matches('\n'), node::line("shard", "1"))
-        }
-        None => {
-            let path = path.display();
-            return Err(InitError::Invalid(format!(
-                "{path} must have its shard-peers on one line, as shard-peers = [...]"
-            )));
-        }
-    };
-
-    let mut files = Folder::default();
-    files.add_public(&old.node.config, text);
-    if old.dir.join(INSTALLER).exists() {
-        let neighbors: Vec<&Placed> = all.iter().filter(|node| node.folder == old.node.folder).collect();
-        files.add_public(INSTALLER, node::installer(&neighbors, &old.settings));
-    }
-    Ok((old.dir.clone(), files))
 }
 
 /// The settings of the proxy with a port for each shard, unless they have these already or the

@@ -84,6 +84,13 @@ impl Folder {
     }
 }
 
+/// Deletes a directory. It disappears at once, because a part of it would pass for a damaged one.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    let temporary = tempfile::Builder::new().prefix(".kv-node-init-").tempdir_in(path.with_file_name("."))?;
+    fs::rename(path, temporary.path().join("removed"))?;
+    temporary.close()
+}
+
 fn fill(file: &mut File, contents: &[u8], mode: u32) -> io::Result<()> {
     file.write_all(contents)?;
     file.set_permissions(Permissions::from_mode(mode))?;

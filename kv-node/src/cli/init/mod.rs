@@ -14,11 +14,14 @@ mod add_shard;
 mod create;
 mod existing;
 mod folder;
-mod machine;
+pub(super) mod machine;
 mod node;
 mod placement;
 mod questions;
+mod remove_shard;
 mod renew;
+mod replace;
+mod seeds;
 mod services;
 mod shard_steps;
 mod steps;
@@ -27,7 +30,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 use thiserror::Error;
 
 use self::machine::Host;
@@ -40,7 +43,7 @@ pub(super) struct InitArgs {
     /// Run a node on each of these machines. Give the host names or IP addresses at which clients
     /// and nodes reach them. Clients use port 7001, unless you write HOST:PORT or [IPV6]:PORT. The
     /// peer port is 100 higher, and the HTTP port 200.
-    #[arg(value_name = "HOST", value_delimiter = ',', value_parser = Host::parse, required_unless_present_any = ["add", "renew"])]
+    #[arg(value_name = "HOST", value_delimiter = ',', value_parser = Host::parse, required_unless_present_any = ["add", "renew", "replace", "remove_shard"])]
     hosts: Vec<Host>,
     /// Write to this new directory.
     #[arg(long, default_value = "./kv-setup")]
@@ -101,6 +104,24 @@ pub(super) struct InitArgs {
         conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add"]
     )]
     renew: bool,
+    /// Replace a machine in --dir with a new one. That gets a node of the same shards, with the
+    /// same settings and secrets. The folder of the old machine is deleted.
+    #[arg(
+        long,
+        num_args = 2,
+        action = ArgAction::Set,
+        value_names = ["OLD", "NEW"],
+        value_parser = Host::parse,
+        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add", "renew"]
+    )]
+    replace: Vec<Host>,
+    /// Take this shard out of --dir. Run `kv-node shard remove` first.
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add", "renew", "replace"]
+    )]
+    remove_shard: Option<u64>,
 }
 
 /// Why the command has failed. Unless it was interrupted, nothing was written.
@@ -117,6 +138,10 @@ enum InitError {
         "{source}. Remove the files shard-{shard}.toml, and the folders without another node. Then run the command again"
     )]
     UnfinishedShard { shard: u64, source: Box<InitError> },
+    #[error("{0}. It is safe to run the command again")]
+    Unfinished(Box<InitError>),
+    #[error("the new folder is written, but {} is left: {source}. Delete it", path.display())]
+    Leftover { path: PathBuf, source: io::Error },
     #[error("{0}")]
     Settings(#[from] FileError),
     #[error("{0}")]
@@ -126,24 +151,40 @@ enum InitError {
 }
 
 impl InitError {
+    fn unfinished(self) -> InitError {
+        InitError::Unfinished(Box::new(self))
+    }
+
     fn of_file(path: &Path) -> impl Fn(io::Error) -> InitError {
         move |source| InitError::File { path: path.to_owned(), source }
     }
 }
 
 pub(super) fn run(args: &InitArgs) -> ExitCode {
-    let written = match &args.add {
-        Some(host) => add::add(&args.dir, host, args.shard),
-        None if args.renew => renew::renew(&args.dir),
-        None if args.add_shard => add_shard::add_shard(args),
-        None => create::create(args),
+    let written = if let Some(host) = &args.add {
+        add::add(&args.dir, host, args.shard)
+    } else if let [old, new] = &args.replace[..] {
+        replace::replace(&args.dir, old, new)
+    } else if let Some(shard) = args.remove_shard {
+        remove_shard::remove_shard(&args.dir, shard)
+    } else if args.renew {
+        renew::renew(&args.dir)
+    } else if args.add_shard {
+        add_shard::add_shard(args)
+    } else {
+        create::create(args)
     };
     match written {
         Ok(next_steps) => {
             print_line(next_steps);
             ExitCode::SUCCESS
         }
-        Err(error @ (InitError::Interrupted { .. } | InitError::UnfinishedShard { .. })) => {
+        Err(
+            error @ (InitError::Interrupted { .. }
+            | InitError::UnfinishedShard { .. }
+            | InitError::Unfinished(_)
+            | InitError::Leftover { .. }),
+        ) => {
             print_error(error);
             ExitCode::FAILURE
         }

@@ -124,7 +124,7 @@ impl Steps<'_> {
         text
     }
 
-    fn copy_and_start(&self, nodes: &[Placed]) -> String {
+    pub(super) fn copy_and_start(&self, nodes: &[Placed]) -> String {
         self.copy(nodes).map(|copy| copy + "\n").unwrap_or_default() + &self.start(nodes)
     }
 

@@ -307,6 +307,7 @@ fn remove(moving: &Moving, mut fleet: Fleet<'_>, shard: u64) -> Result<(), Shard
         fleet.order(shard, &["LEAVE"])?;
     }
     print_line(format_args!("shard {shard} is not in the cluster any more: stop its nodes now"));
+    print_line(format_args!("if its files are from kv-node init, run: kv-node init --remove-shard {shard}"));
     Ok(())
 }
 
