@@ -7,7 +7,7 @@ pub(super) struct Runbooks {
     pub(super) copy_back: String,
     pub(super) renew: String,
     pub(super) replace_disk: [String; 2],
-    pub(super) replace_machine: [String; 3],
+    pub(super) replace_machine: [String; 2],
     pub(super) rename: [String; 2],
     pub(super) undo_flush: [String; 4],
     pub(super) set_aside: String,

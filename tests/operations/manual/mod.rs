@@ -10,6 +10,7 @@ pub(crate) mod pages;
 mod production;
 mod proxied_shards;
 mod reader;
+mod replacement;
 mod runbooks;
 mod setup;
 mod shards;

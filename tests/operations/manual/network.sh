@@ -68,6 +68,8 @@ daemon-reload) ;;
 "enable --now kv-node-proxy.socket kv-node-proxy") start_proxy ;;
 "restart kv-node-proxy") end TERM "$2" && start_proxy ;;
 "enable --now "*) for unit in "${@:3}"; do start "$unit"; done ;;
+"disable --now "*) end TERM "$3" ;;
+"is-active --quiet "*) [ -e "/var/lib/pid${3#kv-node}" ] ;;
 "start "*) start "$2" ;;
 "stop "*) end TERM "$2" ;;
 "kill "*) end KILL "$2" ;;
@@ -87,7 +89,9 @@ for number in 1 2 3 4 5 6; do
   echo 'root:x:0:0::/root:/bin/sh' >"$root/etc/passwd"
   echo 'root:x:0:' >"$root/etc/group"
   echo 'hosts: files' >"$root/etc/nsswitch.conf"
-  echo '10.0.0.3 db3' >"$root/etc/hosts"
+  for other in 1 2 3 4 5 6; do echo "10.0.0.$other db$other"; done >"$root/etc/hosts"
+  ln -s "$host" "/run/machines/db$number"
+  ln -s "$host" "/run/home/db$number"
 
   ip netns add "$host"
   ip link add name "port$number" type veth peer name eth0 netns "$host"
@@ -105,8 +109,6 @@ for number in 1 2 3 4 5 6; do
     sleep 0.01
   done
 done
-ln -s 10.0.0.3 /run/machines/db3
-ln -s 10.0.0.3 /run/home/db3
 
 echo ready
 cat >/dev/null

@@ -59,11 +59,10 @@ fn a_cluster_is_restored_after_a_disk_and_a_machine_were_replaced() {
     cluster.on(3, start);
     cluster.expect_well(3);
 
-    let [init_add, remove, forget] = &cluster.books.replace_machine;
+    let [init_replace, replace] = &cluster.books.replace_machine;
     cluster.lose_disks(&[2]);
-    cluster.run(&cluster.start_new_node(init_add, 4));
-    cluster.on(1, remove);
-    cluster.run(forget);
+    cluster.start_new_node(init_replace, 4);
+    cluster.on(1, replace);
     cluster.expect_well(4);
 
     let time_ms = cluster.archived_present(1, 1);
@@ -83,6 +82,11 @@ fn a_cluster_is_restored_after_a_disk_and_a_machine_were_replaced() {
     cluster.let_clients_return(1, &printed);
     cluster.expect_well(1);
     assert_eq!(cluster.ask(4, "exists later"), "0");
+    // The file of node 1 lists the retired machine, and the restored cluster has never removed it.
+    for check in [&cluster.books.check[..], "sudo -u kv kv-node status --config /etc/kv/kv-node.toml"] {
+        let printed = cluster.await_text(&on(1, check), "");
+        assert!(!printed.contains("10.0.0.2"), "{printed}");
+    }
 
     let [change_folder, install] = &cluster.books.rename;
     cluster.run(change_folder);
