@@ -4,9 +4,6 @@
 //! so that the outcome shows which condition did not hold. Conditions on elements and on parts
 //! of documents are its first ops.
 
-#[cfg(feature = "durable")]
-pub(crate) mod trial;
-
 use std::time::Duration;
 
 use super::apply::transaction::holds;
@@ -137,12 +134,7 @@ impl<'a> Transaction<'a> {
     ///
     /// In a cluster, every transaction is [one op](Transaction::to_op). A `DurableStore` first
     /// tries one on a copy of the state if it can fail by this table, or has a condition on a part.
-    /// So earlier releases can still read its log. That has some limits:
-    ///
-    /// - If a key that the result depends on is written meanwhile, the transaction begins again,
-    ///   and holds all other writes back.
-    /// - A swap or a copy from another space is [`Outcome::Invalid`] before an op of the table.
-    /// - If the transaction gives a key an expiry time that has passed, a miss can go unnoticed.
+    /// It logs only one that passes, without these checks, so earlier releases can read its log.
     #[must_use]
     pub fn strict(mut self) -> Self {
         self.is_strict = true;
@@ -313,6 +305,20 @@ impl<'a> Transaction<'a> {
     pub fn to_op(&self) -> Op<'a> {
         let parts = self.parts.iter().map(|&(_, part)| Requirement::Part(part.requirement()).on(&part.key));
         self.to_op_with(parts.chain(self.ops.iter().cloned()), strict::lowest_mode(self.mode(), &self.ops))
+    }
+
+    /// The op without the checks that need level 8 or 9, if it has any. Where
+    /// [`Transaction::to_op`] is done, this one has the same effect.
+    #[cfg(feature = "durable")]
+    pub(crate) fn to_unchecked_op(&self) -> Option<Op<'a>> {
+        let has_checks = !self.parts.is_empty() || strict::lowest_mode(self.mode(), &self.ops) != Failure::Undo;
+        has_checks.then(|| self.to_op_with(self.ops.iter().cloned(), Failure::Undo))
+    }
+
+    /// Like [`Transaction::outcome`], for [`Transaction::to_unchecked_op`].
+    #[cfg(feature = "durable")]
+    pub(crate) fn unchecked_outcome(&self, outcome: Outcome) -> Result<TransactionOutcome, Outcome> {
+        self.outcome_with(&[], outcome)
     }
 
     fn mode(&self) -> Failure {

@@ -15,8 +15,6 @@ use super::Op;
 use super::effects::{Effect, NewExpiry};
 use crate::base::expiry::Expiry;
 use crate::base::fields::{Fields, Source};
-#[cfg(feature = "durable")]
-use crate::base::kind::Kind;
 use crate::base::limits::OpError;
 use crate::base::space::Space;
 use crate::base::wire::{Counter, Sink};
@@ -191,19 +189,6 @@ impl<'a> CollectionOp<'a> {
             | CollectionOp::Require(_)
             | CollectionOp::Conditional(_) => false,
         }
-    }
-
-    /// The requirement that holds exactly if this op finds its element, if there is one.
-    #[cfg(feature = "durable")]
-    pub(super) fn requirement(&self) -> Option<Requirement<'a>> {
-        let (kind, names) = match self {
-            CollectionOp::Hash(HashOp::Remove { fields }) => (Kind::Hash, fields),
-            CollectionOp::Set(SetOp::Remove { members }) => (Kind::Set, members),
-            CollectionOp::SortedSet(SortedSetOp::Remove { members }) => (Kind::SortedSet, members),
-            _ => return None,
-        };
-        let [name] = names[..] else { return None };
-        Some(Requirement::Member { kind, name, is_present: true })
     }
 
     /// The expiry time that it gives, if it has one.

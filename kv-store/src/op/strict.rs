@@ -20,7 +20,7 @@ pub(super) fn lowest_mode(wanted: Failure, ops: &[Op<'_>]) -> Failure {
 }
 
 /// Whether [`miss`] can fail the op in this mode.
-pub(super) fn can_miss(mode: Failure, op: &Op<'_>) -> bool {
+fn can_miss(mode: Failure, op: &Op<'_>) -> bool {
     match mode {
         Failure::Strict => can_find_nothing(op),
         // A pop fails only at a value that is no array.

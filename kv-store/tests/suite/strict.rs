@@ -23,7 +23,7 @@ fn failure(result: std::result::Result<TransactionOutcome, DurableError>) -> (u3
     }
 }
 
-/// Runs a transaction by trials. Its one op must give the same on a copy of the store.
+/// Runs a transaction after its trial. Its one op must give the same on a copy of the store.
 #[track_caller]
 fn transact(
     store: &DurableStore,
@@ -79,7 +79,7 @@ fn a_step_that_finds_nothing_undoes_only_a_strict_transaction() -> Result {
     }
 
     let swap = Op::SwapSpaces { a: Space::ZERO, b: Space::new(1) };
-    assert_eq!(failure(store.transact(&Transaction::new().strict().op(swap).step(&debit))), (0, Outcome::Invalid));
+    assert_eq!(failure(transact(&store, &Transaction::new().op(swap).step(&debit))), (1, Outcome::NoSource));
     assert_eq!(store.document("d").member("balance").get()?.expect("present"), "50");
     Ok(())
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::shared::{read, write};
+use super::commit::Committed;
+use super::shared::read;
 use super::{DurableError, DurableStore};
 use crate::base::expiry::Expiry;
 use crate::base::kind::Kind;
@@ -13,7 +14,6 @@ use crate::keyspace::page::Page;
 use crate::keyspace::read_view::end_of_prefix;
 use crate::keyspace::store_id::StoreId;
 use crate::op::Op;
-use crate::op::builder::trial::Trial;
 use crate::op::builder::{Transaction, TransactionOutcome};
 use crate::outcome::Outcome;
 use crate::storage::value::StoredValue;
@@ -165,40 +165,17 @@ impl DurableStore {
         {
             return Ok(refusal);
         }
-        if !transaction.needs_trial() {
+        let Some(unchecked) = transaction.to_unchecked_op() else {
             return Ok(transaction.outcome(self.apply(&transaction.to_op())?)?);
-        }
+        };
 
-        // The op would raise the directory to level 8 or 9, and so end a rollback of the program.
-        let beside_others = read(&self.inner.writers);
-        if let Some(outcome) = self.attempt(transaction)? {
-            return Ok(outcome);
-        }
-        drop(beside_others);
-
-        // A busy writer could win every race. Without writers, only an expiry is a conflict.
-        let _alone = write(&self.inner.writers);
-        loop {
-            if let Some(outcome) = self.attempt(transaction)? {
-                return Ok(outcome);
+        // The checks would raise the directory to level 8 or 9, and so prevent a rollback.
+        let trial = transaction.to_op().encode()?;
+        match self.inner.shared.submit(self.request_for(&[unchecked])?, Some(trial))? {
+            Committed::Applied(mut outcomes) => {
+                Ok(transaction.unchecked_outcome(outcomes.pop().expect("an outcome for each op"))?)
             }
-        }
-    }
-
-    /// Tries a transaction, and then executes it. `None` if its keys have changed in between.
-    fn attempt(&self, transaction: &Transaction<'_>) -> Result<Option<TransactionOutcome>, DurableError> {
-        let shared = &self.inner.shared;
-        shared.commit.state().check()?;
-        // In the log, so that no later read finds a key that the trial has missed.
-        shared.remove_expired()?;
-        let applied = read(&shared.applied);
-        let fork = applied.store.fork();
-        let index = applied.last.next();
-        drop(applied);
-
-        match transaction.try_on(fork, index)? {
-            Trial::Ended(result) => Ok(Some(result?)),
-            Trial::Passed(op) => Ok(transaction.outcome_after_trial(self.submit_op(&op)?).transpose()?),
+            Committed::Declined(outcome) => Ok(transaction.outcome(outcome)?),
         }
     }
 

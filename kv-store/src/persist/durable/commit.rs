@@ -15,6 +15,9 @@
 //! - Only the leader touches the log, and it hands over after it has applied its entries. So
 //!   entries are applied in log order.
 //! - An entry is applied after its sync has returned. So readers see nothing that a crash can undo.
+//! - A trial sees the entries that are staged before it, and the timestamp of its own. So an op
+//!   that has passed is applied to the very state that it was tried on. One that has not is
+//!   answered after the sync of those entries.
 //! - The leader's own request is the first in the queue when its round begins. So no caller leads a
 //!   round without being served by it.
 //! - Dropping a request answers it. If a leader fails or panics before it has answered, the store
@@ -31,15 +34,22 @@ use kv_wal::Entry;
 use kv_wal::unstable::take_within;
 
 use super::DurableError;
-use super::journal::{Journal, WriteRequest};
-use super::shared::{Shared, lock, write};
+use super::journal::{AppliedState, Journal, WriteRequest};
+use super::shared::{Shared, lock, read, write};
 use super::waiters::Waiters;
 use crate::outcome::Outcome;
 
 /// Most bytes of entries in one sync. A single larger request gets a sync of its own.
 const ROUND_BYTES_MAX: usize = 16 << 20;
 
-pub(super) type Answer = Result<Vec<Outcome>, DurableError>;
+pub(super) type Answer = Result<Committed, DurableError>;
+
+#[derive(Debug)]
+pub(super) enum Committed {
+    Applied(Vec<Outcome>),
+    /// The outcome of a trial that was not done. The change is not in the log.
+    Declined(Outcome),
+}
 
 /// The requests that wait for the next round.
 #[derive(Debug, Default)]
@@ -84,6 +94,8 @@ pub(super) struct Commit {
 #[derive(Debug)]
 struct Request {
     change: WriteRequest,
+    /// An encoded transaction. The change is made only if that would be done in its place.
+    trial: Option<Vec<u8>>,
     /// `None` once the request has been answered.
     slot: Option<Arc<Slot>>,
     /// A leader has taken it, so it may be in the log.
@@ -169,6 +181,11 @@ impl Queue {
 }
 
 impl Commit {
+    #[cfg(test)]
+    pub(super) fn waiting_count(&self) -> usize {
+        lock(&self.queue).requests.len()
+    }
+
     pub(super) fn state(&self) -> CommitState {
         lock(&self.queue).state
     }
@@ -216,11 +233,11 @@ impl Commit {
 
 impl Shared {
     /// Commits a change, and returns when it is durable and applied.
-    pub(super) fn submit(&self, change: WriteRequest) -> Answer {
+    pub(super) fn submit(&self, change: WriteRequest, trial: Option<Vec<u8>>) -> Answer {
         let slot = Arc::new(Slot { message: Mutex::default(), caller: thread::current() });
         let mut queue = lock(&self.commit.queue);
         queue.state.check()?;
-        queue.requests.push_back(Request { change, slot: Some(slot.clone()), is_taken: false });
+        queue.requests.push_back(Request { change, trial, slot: Some(slot.clone()), is_taken: false });
         let leads = !std::mem::replace(&mut queue.has_leader, true);
         drop(queue);
         if leads {
@@ -251,20 +268,21 @@ impl Shared {
         // Take the requests only now that the log is locked. A checkpoint may have held the lock,
         // and the requests that arrived meanwhile join this round.
         let requests = lock(&self.commit.queue).take();
-        let staged = stage_all(open, requests, (self.clock)());
+        let staged = self.stage_all(open, requests);
         if let Err(error) = open.sync() {
             self.commit.poison();
-            staged.into_iter().for_each(|(request, _)| request.answer(Err(error.clone())));
+            staged.into_iter().for_each(|one| one.request.answer(Err(error.clone())));
             return false;
         }
         let is_due = self.is_checkpoint_due(open);
         drop(journal);
-        let answers: Vec<_> =
-            staged.into_iter().map(|(request, entries)| (request, self.apply_durable(&entries))).collect();
+        let answers: Vec<_> = staged.into_iter().map(|one| (self.apply_durable(&one.entries), one)).collect();
         self.update_expiry();
-        for (request, outcomes) in answers {
-            self.commit.waiters.wake_for(&request.change);
-            request.answer(Ok(outcomes));
+        for (outcomes, Staged { request, objection, .. }) in answers {
+            if objection.is_none() {
+                self.commit.waiters.wake_for(&request.change);
+            }
+            request.answer(Ok(objection.map_or(Committed::Applied(outcomes), Committed::Declined)));
         }
         is_due
     }
@@ -274,24 +292,51 @@ impl Shared {
         let mut applied = write(&self.applied);
         entries.iter().filter_map(|entry| applied.apply(entry)).collect()
     }
-}
 
-/// Stages the requests in order. A request that cannot be staged is answered with the error.
-fn stage_all(journal: &mut Journal, requests: Vec<Request>, now_ms: u64) -> Vec<(Request, Vec<Entry>)> {
-    let mut staged = Vec::with_capacity(requests.len());
-    let mut full = None;
-    for request in requests {
-        // After one request has found the disk full, the others of the round fail without trying.
-        let entries = full.clone().map_or_else(|| journal.stage(&request.change, now_ms), Err);
-        match entries {
-            Ok(entries) => staged.push((request, entries)),
-            Err(error) => {
-                full = Some(error.clone()).filter(|error| matches!(error, DurableError::DiskFull { .. }));
-                request.answer(Err(error));
+    /// Stages the requests in order. A request that cannot be staged is answered with the error.
+    fn stage_all(&self, journal: &mut Journal, requests: Vec<Request>) -> Vec<Staged> {
+        let now_ms = (self.clock)();
+        let last_trial = requests.iter().rposition(|request| request.trial.is_some());
+        let mut ahead = last_trial.map(|_| read(&self.applied).fork());
+        let mut staged = Vec::with_capacity(requests.len());
+        let mut full = None;
+        for (position, request) in requests.into_iter().enumerate() {
+            let stamp_ms = journal.stamp_at(now_ms);
+            let tried = request.trial.as_ref().zip(ahead.as_ref());
+            let objection = tried.and_then(|(trial, ahead)| ahead.objection_to(trial, stamp_ms));
+            let clock = WriteRequest::Clock { until_ms: stamp_ms };
+            let has_expired = |ahead: &AppliedState| ahead.store.next_expiry_ms().is_some_and(|at| at <= stamp_ms);
+            let change = match objection {
+                None => Some(&request.change),
+                // Otherwise a later read could find a key that the trial has missed.
+                Some(_) => ahead.as_ref().is_some_and(has_expired).then_some(&clock),
+            };
+
+            // After one request has found the disk full, the others fail without trying.
+            let stage = |change| full.clone().map_or_else(|| journal.stage(change, now_ms), Err);
+            match change.map_or(Ok(Vec::new()), stage) {
+                Ok(entries) => {
+                    if let Some(ahead) = ahead.as_mut().filter(|_| Some(position) < last_trial) {
+                        entries.iter().for_each(|entry| drop(ahead.apply(entry)));
+                    }
+                    staged.push(Staged { request, entries, objection });
+                }
+                Err(error) => {
+                    full = Some(error.clone()).filter(|error| matches!(error, DurableError::DiskFull { .. }));
+                    request.answer(Err(error));
+                }
             }
         }
+        staged
     }
-    staged
+}
+
+/// A request that waits for the sync of its round.
+struct Staged {
+    request: Request,
+    entries: Vec<Entry>,
+    /// The outcome of its trial, if that was not done.
+    objection: Option<Outcome>,
 }
 
 /// The leader of a round. If it is dropped before the round is done, it poisons the store, which

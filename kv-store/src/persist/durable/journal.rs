@@ -65,7 +65,7 @@ pub(super) struct AppliedState {
 }
 
 impl AppliedState {
-    /// Applies the next entry, which must be durable.
+    /// Applies the next entry, which must be durable unless this is a fork.
     pub(super) fn apply(&mut self, entry: &Entry) -> Option<Outcome> {
         assert_eq!(entry.index(), self.last.next(), "entries are applied in the order of the log");
         let outcome = match entry.kind() {
@@ -81,6 +81,17 @@ impl AppliedState {
         };
         self.last = entry.index();
         outcome
+    }
+
+    /// A copy, in O(1).
+    pub(super) fn fork(&self) -> AppliedState {
+        AppliedState { store: self.store.fork(), last: self.last }
+    }
+
+    /// Tries an encoded transaction as the next entry. Returns its outcome, unless it is done.
+    pub(super) fn objection_to(&self, transaction: &[u8], stamp_ms: u64) -> Option<Outcome> {
+        let outcome = self.store.fork().apply(self.last.next(), stamp_ms, transaction);
+        (!matches!(outcome, Outcome::Transaction { held: true, .. })).then_some(outcome)
     }
 
     fn apply_op(&mut self, entry: &Entry, level: u16) -> Outcome {
@@ -122,6 +133,12 @@ impl Journal {
         self.identity
     }
 
+    /// The timestamp of the next op. The machine's clock may be set back, but the log's clock never
+    /// goes back.
+    pub(super) fn stamp_at(&self, now_ms: u64) -> u64 {
+        self.stamp_ms.max(now_ms)
+    }
+
     /// Stages the entries of a change. [`Journal::sync`] makes them durable.
     ///
     /// The first op of a feature level changes the identity. Both are in one append, so after a
@@ -131,10 +148,9 @@ impl Journal {
     ///
     /// Nothing of the change is staged, and the log can still be used.
     pub(super) fn stage(&mut self, change: &WriteRequest, now_ms: u64) -> Result<Vec<Entry>, DurableError> {
-        // The machine's clock may be set back, but the log's clock never goes back.
         let stamp_ms = match change {
-            WriteRequest::Ops { .. } => self.stamp_ms.max(now_ms),
-            WriteRequest::Clock { until_ms } => self.stamp_ms.max(now_ms).max(*until_ms),
+            WriteRequest::Ops { .. } => self.stamp_at(now_ms),
+            WriteRequest::Clock { until_ms } => self.stamp_at(now_ms).max(*until_ms),
         };
         let mut buffer = BytesMut::with_capacity(change.bytes());
         let mut index = self.log.last().index;

@@ -29,7 +29,7 @@ mod waiters;
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -40,6 +40,7 @@ use crate::defrag;
 use crate::keyspace::read_view::ReadView;
 use crate::op::Op;
 use crate::outcome::Outcome;
+use commit::Committed;
 use journal::WriteRequest;
 use shared::{Clock, Shared, lock, read};
 
@@ -168,8 +169,6 @@ pub struct DurableStore {
 struct Inner {
     shared: Arc<Shared>,
     background: Mutex<Option<JoinHandle<()>>>,
-    /// Writes share this lock, and take it first. After a conflict, a transaction holds it alone.
-    writers: RwLock<()>,
 }
 
 impl DurableStore {
@@ -208,7 +207,7 @@ impl DurableStore {
         let recovered = opened.recovered.clone();
         let shared = Shared::new(opened, options.checkpoint_log_bytes, options.in_background, clock);
         let background = if options.in_background { Some(background::start(&shared)?) } else { None };
-        let inner = Inner { shared, background: Mutex::new(background), writers: RwLock::new(()) };
+        let inner = Inner { shared, background: Mutex::new(background) };
         let store = DurableStore { inner: Arc::new(inner) };
 
         if options.uses_fast_hash && recovered.last == Index::ZERO {
@@ -237,12 +236,7 @@ impl DurableStore {
     ///
     /// See the variants of [`DurableError`].
     pub fn apply(&self, op: &Op<'_>) -> Result<Outcome, DurableError> {
-        let _beside_others = read(&self.inner.writers);
-        self.submit_op(op)
-    }
-
-    fn submit_op(&self, op: &Op<'_>) -> Result<Outcome, DurableError> {
-        let mut outcomes = self.submit_ops(vec![op.encode()?], self.level_for(std::slice::from_ref(op)))?;
+        let mut outcomes = self.apply_many(std::slice::from_ref(op))?;
         Ok(outcomes.pop().expect("an outcome for each op"))
     }
 
@@ -259,12 +253,10 @@ impl DurableStore {
         if ops.is_empty() {
             return Ok(Vec::new());
         }
-        let _beside_others = read(&self.inner.writers);
-        self.submit_ops(ops.iter().map(Op::encode).collect::<Result<_, _>>()?, self.level_for(ops))
-    }
-
-    fn level_for(&self, ops: &[Op<'_>]) -> u16 {
-        earlier::lowest_level_for(&read(&self.inner.shared.applied).store, ops)
+        match self.inner.shared.submit(self.request_for(ops)?, None)? {
+            Committed::Applied(outcomes) => Ok(outcomes),
+            Committed::Declined(_) => unreachable!("it has no trial"),
+        }
     }
 
     /// The current state, in O(1). Later writes do not change the view.
@@ -320,14 +312,16 @@ impl DurableStore {
         self.inner.close()
     }
 
-    fn submit_ops(&self, encoded: Vec<Vec<u8>>, level: u16) -> Result<Vec<Outcome>, DurableError> {
+    fn request_for(&self, ops: &[Op<'_>]) -> Result<WriteRequest, DurableError> {
+        let encoded = ops.iter().map(Op::encode).collect::<Result<_, _>>()?;
+        let level = earlier::lowest_level_for(&read(&self.inner.shared.applied).store, ops);
         let change = WriteRequest::Ops { encoded, level };
         let bytes = change.bytes();
         let bytes_max = APPLY_MANY_BYTES_MAX;
         if bytes > bytes_max {
             return Err(DurableError::TooLarge { bytes, bytes_max });
         }
-        self.inner.shared.submit(change)
+        Ok(change)
     }
 }
 

@@ -141,7 +141,7 @@ impl Shared {
         let next = read(&self.applied).store.next_expiry_ms();
         let has_expired = next.is_some_and(|deadline_ms| deadline_ms <= until_ms);
         if has_expired {
-            self.submit(WriteRequest::Clock { until_ms })?;
+            self.submit(WriteRequest::Clock { until_ms }, None)?;
         }
         Ok(has_expired)
     }

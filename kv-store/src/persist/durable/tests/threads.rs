@@ -62,6 +62,34 @@ fn eventually(mut is_so: impl FnMut() -> bool) {
 }
 
 #[test]
+fn transactions_on_one_document_share_a_round_and_see_each_other() {
+    let fixture = Fixture::new();
+    let (store, _) = fixture.open(SMALL).unwrap();
+    store.document("d").set(r#"{"left": 3}"#).unwrap();
+    let left = store.document("d").member("left").with(crate::collections::Codec::<i64>::text());
+    let (has_some, take) = (left.if_in_range(1..).unwrap(), left.plan().increment(&-1).unwrap());
+    let transaction = crate::Transaction::new().only_if(&has_some).step(&take);
+    let shared = &store.inner.shared;
+    let before = store.status().last;
+
+    let are_done: Vec<bool> = thread::scope(|scope| {
+        let journal = shared.journal().unwrap();
+        let calls: Vec<_> = (1..=5)
+            .map(|count| {
+                let call = scope.spawn(|| store.transact(&transaction).unwrap().is_done());
+                eventually(|| shared.commit.waiting_count() == count);
+                call
+            })
+            .collect();
+        drop(journal);
+        calls.into_iter().map(|call| call.join().unwrap()).collect()
+    });
+    assert_eq!(are_done, [true, true, true, false, false]);
+    assert_eq!(left.get().unwrap(), Some(0));
+    assert_eq!(store.status().last.get(), before.get() + 3, "no attempt and no refusal is logged");
+}
+
+#[test]
 fn the_background_thread_writes_a_checkpoint_when_the_log_has_grown() {
     let fixture = Fixture::new();
     let options = DurableOptions { in_background: true, ..SMALL };
