@@ -55,7 +55,7 @@ pub struct MutexGuard {
 impl MutexGuard {
     pub(super) async fn acquire(lease: &Lease, queue: &Queue, value: Bytes) -> Result<MutexGuard, LeaseError> {
         let place = QueueKey::enqueue(lease, queue, value).await?;
-        let order = lease.store().inner.turns.shared(&Bytes::copy_from_slice(queue.prefix()));
+        let order = lease.store().inner.by_key.get(&Bytes::copy_from_slice(queue.prefix()));
         loop {
             match place.turn(queue, &order)? {
                 Turn::First { token } => return Ok(MutexGuard { place, token }),

@@ -24,6 +24,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout_at};
 
 use super::{TypedError, TypedStore, stored};
+use crate::driver::handle::by_key::FairLock;
 use crate::driver::obstacle::Obstacle;
 use crate::{Consistency, ReplicatedStore, StoreError, WriteError};
 
@@ -92,7 +93,7 @@ impl<'a> Turn<'a> {
         let claims = Bytes::from([CLAIM_PREFIX, &Sha256::digest(&key)[..16]].concat());
         let own_claim = [&claims[..], &store.inner.me.id.get().to_be_bytes()].concat();
 
-        let Ok(guard) = timeout_at(deadline, store.inner.turns.of(&claims).lock_owned()).await else {
+        let Ok(guard) = timeout_at(deadline, store.inner.by_key.get::<FairLock>(&claims).lock_owned()).await else {
             // The earlier callers may have waited for the cluster, and not for each other.
             return Err(match store.health().obstacle() {
                 None | Some(Obstacle::CatchingUp) => StoreError::Contended,

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Channel, ReplicatedStore, StoreError};
 use crate::driver::error::ReadError;
+use crate::driver::handle::by_key::FairLock;
 
 /// A waiting call reads again after this time. So it fails on a node that is cut off, whose state
 /// never changes.
@@ -95,7 +96,7 @@ impl ReplicatedStore {
                 // Otherwise each new element would make all of them write to the log.
                 (Attempt::Sleep(_), None) => {
                     let name = [&wait.key[..], &wait.line.unwrap_or(0).to_be_bytes()].concat().into();
-                    if let Ok(first) = timeout(left, self.inner.turns.of(&name).lock_owned()).await {
+                    if let Ok(first) = timeout(left, self.inner.by_key.get::<FairLock>(&name).lock_owned()).await {
                         _turn = Some(first);
                         tracker = Some(track());
                     }

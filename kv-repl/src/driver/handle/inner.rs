@@ -40,7 +40,7 @@ pub(crate) struct Inner<S: StateMachine> {
     #[cfg(feature = "store")]
     pub(crate) watch_bytes_max: usize,
     #[cfg(feature = "store")]
-    pub(crate) turns: super::turns::Turns,
+    pub(crate) by_key: super::by_key::ByKey,
     /// The runtime of the node's tasks.
     #[cfg(feature = "store")]
     pub(crate) runtime: tokio::runtime::Handle,
@@ -83,7 +83,7 @@ impl<S: StateMachine> Inner<S> {
             own_runtime: config.own_runtime,
             dir: config.dir.clone(),
             #[cfg(feature = "store")]
-            turns: Default::default(),
+            by_key: Default::default(),
             #[cfg(feature = "store")]
             watch_bytes_max: config.watch_bytes_max,
             #[cfg(feature = "store")]

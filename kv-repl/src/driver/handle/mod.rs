@@ -2,6 +2,8 @@
 
 pub(crate) mod archive;
 pub(crate) mod backup;
+#[cfg(feature = "store")]
+pub(crate) mod by_key;
 mod calls;
 pub(crate) mod clock;
 mod halt;
@@ -18,6 +20,4 @@ pub(crate) mod owned;
 pub(crate) mod replica;
 mod slow;
 pub(crate) mod topics;
-#[cfg(feature = "store")]
-pub(crate) mod turns;
 mod waiting;

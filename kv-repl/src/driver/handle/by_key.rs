@@ -1,4 +1,5 @@
-//! What the calls of one node share to take turns at a key.
+//! What the calls of one node share while they work on the same key. The layers above the driver
+//! choose the types.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -9,17 +10,15 @@ use parking_lot::Mutex;
 
 type Value = dyn Any + Send + Sync;
 
+/// With this, the callers take turns.
+pub(crate) type FairLock = tokio::sync::Mutex<()>;
+
 #[derive(Default)]
-pub(crate) struct Turns(Mutex<HashMap<(TypeId, Bytes), Weak<Value>>>);
+pub(crate) struct ByKey(Mutex<HashMap<(TypeId, Bytes), Weak<Value>>>);
 
-impl Turns {
-    /// The lock of a key. It is fair.
-    pub(crate) fn of(&self, key: &Bytes) -> Arc<tokio::sync::Mutex<()>> {
-        self.shared(key)
-    }
-
+impl ByKey {
     /// The value of this type for a key. It lasts for as long as any caller holds it.
-    pub(crate) fn shared<T: Default + Send + Sync + 'static>(&self, key: &Bytes) -> Arc<T> {
+    pub(crate) fn get<T: Default + Send + Sync + 'static>(&self, key: &Bytes) -> Arc<T> {
         let name = (TypeId::of::<T>(), key.clone());
         let mut all = self.0.lock();
         let value = all.get(&name).and_then(Weak::upgrade).unwrap_or_else(|| {
