@@ -263,6 +263,15 @@ impl CoreView {
     }
 }
 
+/// How far a learner has got, as the leader knows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LearnerProgress {
+    pub(crate) durable: Option<Index>,
+    /// How many bytes it has of the checkpoint that it is being sent.
+    pub(crate) checkpoint_offset: Option<u64>,
+    pub(crate) is_stalled: bool,
+}
+
 impl<S: StateMachine> Shared<S> {
     pub(crate) fn new(state: Replicated<S>) -> Shared<S> {
         let changes = Arc::new(Changes::new(state.applied.index.next(), 0));
@@ -444,6 +453,15 @@ impl<S: StateMachine> Shared<S> {
     pub(crate) fn set_next_deadline_ms(&self, deadline_ms: Option<u64>) -> bool {
         let deadline_ms = deadline_ms.unwrap_or(NEVER);
         self.next_deadline_ms.swap(deadline_ms, Ordering::AcqRel) != deadline_ms
+    }
+
+    /// Out of date unless this node leads.
+    pub(crate) fn learner_progress(&self, id: NodeId) -> LearnerProgress {
+        self.peers.lock().get(&id).map_or_else(LearnerProgress::default, |peer| LearnerProgress {
+            durable: peer.durable,
+            checkpoint_offset: peer.checkpoint_offset,
+            is_stalled: peer.stalled_since.is_some(),
+        })
     }
 
     pub(crate) fn applied(&self) -> Index {

@@ -15,7 +15,7 @@
 //! | Forward | follower | leader | propose these commands |
 //! | Introduce | any node | any node | my state machine's level; what do you know of my disk? |
 //! | Call | any node | any node | a request of my program to yours |
-//! | ChangeMember | any node | leader | make this node a voter, a learner or no member |
+//! | ChangeMember | any node | leader | make this node a voter, a learner or no member; or how far has it caught up? |
 //! | ReadClock | any node | any node | what is your clock, and what do you know of the true time? |
 //! | Removed | any node | a removed node | you are no longer a member |
 //!

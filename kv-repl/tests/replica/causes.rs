@@ -95,7 +95,8 @@ async fn on_faulty_disk(mut config: ReplicaConfig, network: &MemoryNetwork) -> (
     (node.expect("it starts"), disk)
 }
 
-/// Node 1 leads, and learner 2 has a full disk. Node `asking` is to make that one a voter.
+/// Node 1 leads, learner 2 has a full disk, and learner 3 is well. Node `asking` is to make node 2
+/// a voter.
 async fn promote_learner_with_full_disk(asking: usize) -> Result<(), MembershipError> {
     let dir = tempfile::tempdir().expect("temporary directory");
     let network = MemoryNetwork::new();
@@ -111,6 +112,12 @@ async fn promote_learner_with_full_disk(asking: usize) -> Result<(), MembershipE
     let (learner, disk) = on_faulty_disk(second, &network).await;
     leader.members().add_learner(2, "2").await.expect("added");
     learner.wait_ready(PATIENCE).await.expect("ready");
+    let mut third = config(&dir, "3", 3, &[1, 2, 3]);
+    keep_leader(&mut third);
+    let (follower, _) = on_faulty_disk(third, &network).await;
+    leader.members().add_learner(3, "3").await.expect("added");
+    let reaches_all = || follower.status().peers.iter().filter(|peer| peer.connected).count() == 2;
+    eventually("it reaches both nodes", || reaches_all().then_some(())).await;
 
     disk.set(Disk::Full);
     leader.write(put("key", "")).await.expect("confirmed");
@@ -121,17 +128,23 @@ async fn promote_learner_with_full_disk(asking: usize) -> Result<(), MembershipE
     .await;
 
     let before = leader.summary().applied;
-    fast_forward([&leader, &learner][asking].members().add(2, "2"), || leader.summary().applied > before).await
+    let has_begun = || follower.summary().applied > before;
+    fast_forward([&leader, &learner, &follower][asking - 1].members().add(2, "2"), has_begun).await
 }
 
 #[tokio::test]
 async fn the_leader_reports_a_new_voter_that_has_stopped_catching_up() {
-    assert_eq!(promote_learner_with_full_disk(0).await, Err(MembershipError::Stalled { id: NodeId::new(2) }));
+    assert_eq!(promote_learner_with_full_disk(1).await, Err(MembershipError::Stalled { id: NodeId::new(2) }));
+}
+
+#[tokio::test]
+async fn a_follower_reports_a_new_voter_that_has_stopped_catching_up() {
+    assert_eq!(promote_learner_with_full_disk(3).await, Err(MembershipError::Stalled { id: NodeId::new(2) }));
 }
 
 #[tokio::test]
 async fn a_node_with_a_full_disk_reports_that_it_cannot_follow_a_change() {
-    assert_eq!(promote_learner_with_full_disk(1).await, Err(MembershipError::Unavailable(Obstacle::DiskFull)));
+    assert_eq!(promote_learner_with_full_disk(2).await, Err(MembershipError::Unavailable(Obstacle::DiskFull)));
 }
 
 #[tokio::test]

@@ -5,7 +5,8 @@
 //!      ^-------CallReply-------'  with the id of the entry, or the refusal
 //! ```
 //!
-//! The caller then waits until its own state has the entry, as on the leader.
+//! The caller then waits until its own state has the entry, as on the leader. Only the leader knows
+//! whether a new voter is catching up, so the caller asks it in the same way, with only the id.
 
 use std::time::Duration;
 
@@ -14,9 +15,11 @@ use tokio::sync::oneshot;
 
 use super::Task;
 use crate::driver::error::{CallError, MembershipError};
+use crate::driver::shared::LearnerProgress;
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::message::{Call, CallReply, Message};
+use crate::raft::Role;
 use crate::types::{EntryId, Index, Member, NodeId, Term};
 
 /// The result of a request: its entry, or why there is none.
@@ -31,9 +34,46 @@ mod code {
     pub(super) const NEVER_A_MEMBER: u8 = 5;
     pub(super) const LAST_VOTER: u8 = 6;
     pub(super) const INVALID: u8 = 7;
+    pub(super) const CATCHING_UP: u8 = 8;
+    pub(super) const STALLED: u8 = 9;
 }
 
-/// Encodes the leader's answer: a code, and two numbers.
+impl LearnerProgress {
+    /// The request that asks the leader for it.
+    pub(crate) fn question(id: NodeId) -> Bytes {
+        Bytes::copy_from_slice(&id.get().to_le_bytes())
+    }
+
+    fn encode(self) -> Bytes {
+        let code = if self.is_stalled { code::STALLED } else { code::CATCHING_UP };
+        let number = |number: Option<u64>| number.map_or(0, |number| number + 1);
+        answer(code, number(self.durable.map(Index::get)), number(self.checkpoint_offset))
+    }
+
+    /// `None` if the node no longer leads, or if its release does not know the question.
+    pub(crate) fn decode(answer: Bytes) -> Option<LearnerProgress> {
+        let (code @ (code::CATCHING_UP | code::STALLED), durable, offset) = parse(answer)? else { return None };
+        Some(LearnerProgress {
+            durable: durable.checked_sub(1).map(Index::new),
+            checkpoint_offset: offset.checked_sub(1),
+            is_stalled: code == code::STALLED,
+        })
+    }
+}
+
+/// An answer of the leader: a code, and two numbers.
+fn answer(code: u8, first: u64, second: u64) -> Bytes {
+    let mut out = BytesMut::with_capacity(17);
+    out.put_u8(code);
+    out.put_u64_le(first);
+    out.put_u64_le(second);
+    out.freeze()
+}
+
+fn parse(mut answer: Bytes) -> Option<(u8, u64, u64)> {
+    Some((answer.try_get_u8().ok()?, answer.try_get_u64_le().ok()?, answer.try_get_u64_le().ok()?))
+}
+
 fn encode(proposed: Proposed) -> Bytes {
     let (code, first, second) = match proposed {
         Ok(entry) => (code::PROPOSED, entry.term.get(), entry.index.get()),
@@ -55,21 +95,12 @@ fn encode(proposed: Proposed) -> Bytes {
             | MembershipError::Unavailable(_),
         ) => (code::TRY_AGAIN, 0, 0),
     };
-    let mut out = BytesMut::with_capacity(17);
-    out.put_u8(code);
-    out.put_u64_le(first);
-    out.put_u64_le(second);
-    out.freeze()
+    answer(code, first, second)
 }
 
 /// Decodes the leader's answer. An unknown one may come from a later release.
-pub(crate) fn decode(mut answer: Bytes) -> Proposed {
-    if answer.len() < 17 {
-        return Err(MembershipError::TryAgain);
-    }
-    let code = answer.get_u8();
-    let first = answer.get_u64_le();
-    let second = answer.get_u64_le();
+pub(crate) fn decode(answer: Bytes) -> Proposed {
+    let (code, first, second) = parse(answer).ok_or(MembershipError::TryAgain)?;
     let id = NodeId::new(first);
     Err(match code {
         code::PROPOSED => return Ok(EntryId::new(Term::new(first), Index::new(second))),
@@ -110,13 +141,19 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let _ = reply.send(Err(refusal));
     }
 
-    /// Proposes the request of another node, if this one is the leader.
+    /// Proposes the request of another node, or answers its question, if this one is the leader.
     pub(super) fn handle_change_member(&mut self, now: Duration, from: Member, call: Call) {
-        let proposed = match DesiredMembers::parse(&call.request) {
-            Some((id, wanted)) => self.propose_member(now, id, wanted),
-            None => Err(MembershipError::Invalid),
+        let answer = if let Some((id, wanted)) = DesiredMembers::parse(&call.request) {
+            encode(self.propose_member(now, id, wanted))
+        } else if let Ok(id) = call.request[..].try_into()
+            && self.raft.role() == Role::Leader
+        {
+            let id = NodeId::new(u64::from_le_bytes(id));
+            self.shared.learner_progress(id).encode()
+        } else {
+            encode(Err(MembershipError::Invalid))
         };
-        self.send(from, Message::CallReply(CallReply { id: call.id, answer: Ok(encode(proposed)) }));
+        self.send(from, Message::CallReply(CallReply { id: call.id, answer: Ok(answer) }));
     }
 }
 
@@ -144,5 +181,17 @@ mod tests {
         let refused = encode(Err(MembershipError::LastVoter { id }));
         assert_eq!(refused[..], [6, 2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(decode(Bytes::from_static(b"?")), Err(MembershipError::TryAgain));
+    }
+
+    #[test]
+    fn the_progress_of_a_learner_arrives_as_it_was_given() {
+        let stalled = LearnerProgress { durable: Some(Index::new(0)), checkpoint_offset: Some(0), is_stalled: true };
+        for progress in [LearnerProgress::default(), stalled] {
+            assert_eq!(LearnerProgress::decode(progress.encode()), Some(progress));
+        }
+        assert_eq!(stalled.encode()[..], [9, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]);
+        // So a leader that does not know the question changes nothing, and refuses it.
+        assert!(DesiredMembers::parse(&LearnerProgress::question(NodeId::new(2))).is_none());
+        assert_eq!(LearnerProgress::decode(encode(Err(MembershipError::Invalid))), None);
     }
 }

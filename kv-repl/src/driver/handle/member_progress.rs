@@ -6,14 +6,16 @@ use tokio::time::Instant;
 
 use crate::driver::error::MembershipError;
 use crate::driver::obstacle::Obstacle;
-use crate::driver::shared::{CoreView, Shared};
-use crate::driver::status::{PeerProblem, PeerView};
+use crate::driver::shared::{CoreView, LearnerProgress, Shared};
+use crate::driver::status::PeerProblem;
 use crate::driver::traits::StateMachine;
 use crate::raft::{LOADING_TIME_MAX, Role};
 use crate::types::{Index, Member, NodeId, Place};
 
 /// The new node may be started after the call, so this is longer than the usual write timeout.
 const PATIENCE_MIN: Duration = Duration::from_secs(60);
+/// How often a caller looks how far a learner has got.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The first refusals may be older than the call, or come from an earlier address of the node.
 const REFUSALS_COUNT_MAX: u64 = 4;
 
@@ -24,6 +26,7 @@ pub(super) struct MemberProgress {
     entry: Index,
     patience: Duration,
     deadline: Instant,
+    looks_at: Instant,
     /// The count of failed connections when the node was first seen to be in another cluster.
     refused_from: Option<u64>,
     /// The node's last durable entry, and the most that it has had of a checkpoint since then.
@@ -33,15 +36,26 @@ pub(super) struct MemberProgress {
 impl MemberProgress {
     pub(super) fn new(id: NodeId, place: Place, entry: Index, write_timeout: Duration) -> MemberProgress {
         let patience = write_timeout.max(PATIENCE_MIN);
-        let deadline = Instant::now() + patience;
-        MemberProgress { id, place, entry, patience, deadline, refused_from: None, reached: None }
+        let now = Instant::now();
+        MemberProgress {
+            id,
+            place,
+            entry,
+            patience,
+            deadline: now + patience,
+            looks_at: now,
+            refused_from: None,
+            reached: None,
+        }
     }
 
     /// Fails if waiting is of no use. `connected` is the node, if there is a connection to it.
-    pub(super) fn check<S: StateMachine>(
+    /// `ask_leader` says how far it has got.
+    pub(super) async fn check<S: StateMachine>(
         &mut self,
         shared: &Shared<S>,
         connected: Option<Member>,
+        ask_leader: impl Future<Output = Option<LearnerProgress>>,
     ) -> Result<(), MembershipError> {
         let id = self.id;
         let now = Instant::now();
@@ -56,13 +70,15 @@ impl MemberProgress {
             let is_learning = self.place == Place::Voter && is_member;
             let is_behind =
                 !is_applied && (core.leader_committed >= self.entry || core.obstacle == Some(Obstacle::NoData));
-            if is_learning && core.role == Role::Leader {
-                let peer = shared.peers.lock().get(&id).cloned().unwrap_or_default();
-                self.see_learner(now, &peer);
-                is_stalled = peer.stalled_since.is_some();
-            } else if is_learning || is_behind {
-                // Catching up may take any time, and only the leader knows whether it advances.
-                self.deadline = now + self.patience;
+            if is_learning && (now >= self.looks_at || now >= self.deadline) {
+                self.looks_at = now + LOOK_INTERVAL;
+                let learner =
+                    if core.role == Role::Leader { Some(shared.learner_progress(id)) } else { ask_leader.await };
+                self.see_learner(now, learner);
+                is_stalled = learner.is_some_and(|learner| learner.is_stalled);
+            }
+            if is_behind {
+                self.deadline = self.deadline.max(now + self.patience);
             }
         }
 
@@ -83,13 +99,17 @@ impl MemberProgress {
     }
 
     /// Postpones the deadline if the node has got further than before. A transfer that keeps
-    /// failing and starting again does not count.
-    fn see_learner(&mut self, now: Instant, peer: &PeerView) {
-        let is_further = |(durable, offset)| peer.durable != durable || peer.checkpoint_offset > offset;
+    /// failing and starting again does not count. If the leader does not say, it may have.
+    fn see_learner(&mut self, now: Instant, learner: Option<LearnerProgress>) {
+        let Some(learner) = learner else {
+            self.deadline = self.deadline.max(now + self.patience);
+            return;
+        };
+        let is_further = |(durable, offset)| learner.durable != durable || learner.checkpoint_offset > offset;
         if self.reached.is_none_or(is_further) {
-            self.reached = Some((peer.durable, peer.checkpoint_offset));
+            self.reached = Some((learner.durable, learner.checkpoint_offset));
             // A node reports nothing while it loads a checkpoint.
-            let loading_time = if peer.checkpoint_offset.is_some() { LOADING_TIME_MAX } else { Duration::ZERO };
+            let loading_time = if learner.checkpoint_offset.is_some() { LOADING_TIME_MAX } else { Duration::ZERO };
             self.deadline = now + self.patience.max(loading_time);
         }
     }
@@ -135,8 +155,8 @@ mod tests {
             (80, 0, Some(200), 680),
             (90, 7, None, 150),
         ] {
-            let peer = PeerView { durable: Some(Index::new(durable)), checkpoint_offset, ..PeerView::default() };
-            progress.see_learner(start + Duration::from_secs(now_s), &peer);
+            let learner = LearnerProgress { durable: Some(Index::new(durable)), checkpoint_offset, is_stalled: false };
+            progress.see_learner(start + Duration::from_secs(now_s), Some(learner));
             assert_eq!(progress.deadline, start + Duration::from_secs(deadline_s), "at {now_s} s");
         }
     }

@@ -12,7 +12,7 @@ use super::topics::Members;
 use crate::driver::error::{CallError, LevelError, MembershipError};
 use crate::driver::event_loop::member_requests;
 use crate::driver::events::NodeEvent;
-use crate::driver::shared::Stage;
+use crate::driver::shared::{LearnerProgress, Stage};
 use crate::driver::state::members::{DesiredMember, DesiredMembers};
 use crate::driver::state::replicated::Replicated;
 use crate::driver::traits::StateMachine;
@@ -41,8 +41,8 @@ impl<S: StateMachine> Members<'_, S> {
     /// # Errors
     ///
     /// See [`MembershipError`]. The call waits for as long as the node catches up. For a connection
-    /// to it, or for a quorum, it waits a minute, or the write timeout if that is longer. Only on
-    /// the leader does it notice that the node has [stalled](MembershipError::Stalled).
+    /// to it, or for a quorum, it waits a minute, or the write timeout if that is longer. So it
+    /// does for a node that has [stalled](MembershipError::Stalled).
     pub async fn add(self, id: impl Into<NodeId>, address: &str) -> Result<(), MembershipError> {
         self.request_member(id.into(), Place::Voter, address).await
     }
@@ -170,7 +170,7 @@ impl<S: StateMachine> Members<'_, S> {
             if is_removed && !is_own {
                 return Err(MembershipError::Removed);
             }
-            progress.check(shared, connected)?;
+            progress.check(shared, connected, self.ask_about_learner(id)).await?;
 
             tokio::select! {
                 _ = moved.changed() => {}
@@ -217,6 +217,11 @@ impl<S: StateMachine> Members<'_, S> {
                 proposed => return proposed,
             }
         }
+    }
+
+    async fn ask_about_learner(self, id: NodeId) -> Option<LearnerProgress> {
+        let deadline = Instant::now() + self.replica.inner.write_timeout;
+        LearnerProgress::decode(self.ask_leader(deadline, LearnerProgress::question(id)).await.ok()?)
     }
 
     async fn ask_leader(self, deadline: Instant, request: Bytes) -> Result<Bytes, CallError> {
