@@ -115,6 +115,37 @@ fn a_transfer_loses_nothing_before_or_after_an_upgrade() -> Result {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_transfer_loses_nothing_at_the_memory_limit_or_in_a_replay() -> Result {
+    let mut cluster = Cluster::start(64 << 20).await;
+    let leader = cluster.leader().await;
+    let [asking, absent] = [1, 2].map(|offset| (leader + offset) % 3);
+    let store = ReplicatedStore::from(cluster.node(asking).clone());
+    crate::eventually("level 9", || store.local(|store, _| store.level() >= 9).then_some(())).await;
+    cluster.stop(absent).await;
+
+    let bank = store.document("bank");
+    bank.set(r#"{"from": 50}"#).await?;
+    let [from, to] = ["from", "to"].map(|name| bank.member(name).with(json::codec::<i64>()));
+    let (debit, credit) = (from.plan().increment(&-30)?, to.plan().increment(&30)?);
+    let receipt = bank.member("receipt").with(json::codec::<String>()).plan().set(&"x".repeat(100_000))?;
+    let transfer = Transaction::new().delete(b"reminder").step(&debit).step(&credit);
+    let missed = StoreError::Refused(Outcome::Failed { op: 2, outcome: Box::new(Outcome::NoSource) });
+    assert_eq!(store.transact(&transfer).await, Err(missed));
+
+    to.set(&0).await?;
+    store.apply(&kv_store::Op::SetMemoryLimit { bytes: Some(50_000) }).await?;
+    assert!(store.transact(&transfer.clone().step(&receipt)).await.is_err());
+    assert!(store.transact(&transfer).await?.is_done());
+
+    cluster.run(absent).await?;
+    cluster.expect_equal_states().await;
+    cluster.stop(leader).await;
+    let replayed = ReplicatedStore::from(cluster.node(absent).clone()).document("bank").get().await?;
+    assert_eq!(replayed.expect("present"), r#"{"from":20,"to":30}"#);
+    Ok(())
+}
+
 /// The leader's own payments never pause, so a follower would lose every race against them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strict_payments_into_one_account_starve_on_no_node() -> Result {
