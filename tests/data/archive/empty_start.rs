@@ -6,7 +6,7 @@ use redis::Commands;
 
 use super::bucket::Bucket;
 use super::{OPTIONS, archived, start_one, state, sub_dir};
-use crate::cluster::{Cluster, Setup, eventually};
+use crate::cluster::{Cluster, Proxy, Setup, eventually};
 
 const NO_HOLD: &str = "--hold-empty-start=no";
 
@@ -58,6 +58,28 @@ fn without_the_setting_it_serves_and_reports_the_condition_until_that_is_confirm
     assert!(cluster.run_tool(1, &["start-empty"]).status.success());
     await_condition(&cluster, 1, false);
     assert!(passes("--strict"));
+}
+
+#[test]
+fn a_proxy_that_starts_beside_a_held_cluster_serves_once_the_disks_are_mounted() {
+    let mut cluster = Cluster::prepare_one();
+    let archive = archive_of_a_lock(&mut cluster);
+    let unmounted = cluster.dir(1).with_extension("unmounted");
+    fs::rename(cluster.dir(1), &unmounted).expect("moved");
+    cluster.run_with(1, &[&archive]);
+    await_refusal(&cluster, 1);
+    let proxy = Proxy::start(&cluster, &[]);
+    eventually("the proxy has the node's status", || match proxy.get("/readyz") {
+        (_, reason) if reason.trim_end().ends_with("no node that answers is the leader") => Ok(()),
+        (_, reason) => Err(reason),
+    });
+
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.dir(1)).expect("removed");
+    fs::rename(&unmounted, cluster.dir(1)).expect("moved");
+    cluster.run_with(1, &[&archive]);
+    proxy.await_readiness(200);
+    assert_eq!(proxy.connect().ask("GET lock").text().as_deref(), Some("held"));
 }
 
 #[test]

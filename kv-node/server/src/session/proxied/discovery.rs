@@ -148,8 +148,10 @@ async fn status(client: &mut Client, asked: Asked) -> Status {
     let leads = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.holds_clients();
 
     // A shard without a seat cannot tell which sharded cluster it belongs to, if any. It may have
-    // been removed, and would pass for a cluster of its own.
-    let is_identified = node.shards.is_none() || node.seated_ownership().is_some();
+    // been removed, and would pass for a cluster of its own. A cluster that has never served may
+    // be a mistake, as when the disks are not mounted, and a starting proxy would keep to it.
+    let has_seat = node.shards.is_none() || node.seated_ownership().is_some();
+    let is_identified = has_seat && !node.replication.is_bootstrapping();
     let cluster = now.cluster.filter(|_| is_identified).map(|id| hex(&id[..CLUSTER_DIGITS / 2])).unwrap_or_default();
 
     let mut status = Status {
