@@ -211,6 +211,11 @@ impl Reports {
         {
             return Leadership::Unknown(advice);
         }
+        if self.choice.is_in_doubt {
+            let advice =
+                "a cluster and its declared successor have both answered: stop the wrong one, and restart the proxy";
+            return Leadership::Unknown(advice.to_owned());
+        }
 
         let own = self.followed.get(cluster).filter(|_| self.followed.len() > 1);
         let reports = self.by_address.iter().filter(|(address, _)| own.is_none_or(|own| own.contains(*address)));

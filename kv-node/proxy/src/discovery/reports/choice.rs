@@ -40,6 +40,7 @@ pub(super) struct Choice {
     /// The declared successors that have run beside the cluster, or beside each other.
     rivals: BTreeSet<String>,
     /// Whether the proxy watches the cluster only to learn if it is gone, and serves no client.
+    /// Only following a successor ends that: one that stops answering may just be restarting.
     pub(super) is_in_doubt: bool,
 }
 
@@ -49,9 +50,6 @@ impl Reports {
             self.choose_first(now);
         } else {
             self.follow_successor(now);
-        }
-        if self.strangers().next().is_none() {
-            self.choice.is_in_doubt = false;
         }
     }
 

@@ -166,7 +166,7 @@ fn a_proxy_that_starts_beside_a_cluster_and_its_successor_serves_only_if_the_fir
     assert_eq!(leaders_at(&mut beside_a_minority, later, vec![successor()]), ["a"]);
 
     let arrivals = vec![successor(), ("d", naming(status("x", 5, true), "d", &["b"])), successor(), ("a", down())];
-    assert_eq!(leaders_at(&mut start(), later, arrivals), ["-", "-", "-", "d"]);
+    assert_eq!(leaders_at(&mut start(), later, arrivals), ["-"; 4], "the successor may only be restarting");
 }
 
 #[test]
