@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
-use crate::frame::{Hello, Malformed, ToNode, ToProxy};
+use crate::frame::{Hello, Malformed, ToNode, ToProxy, UNKNOWN_HELLO};
 use crate::queue::{BLOCK_BYTES, IDLE_BYTES};
 use crate::{Connected, Dialer, Stream};
 
@@ -33,6 +33,14 @@ pub(crate) enum LinkError {
     Refused(String),
     #[error("the node requires TLS: use --tls-authority")]
     RequiresTls,
+}
+
+impl LinkError {
+    pub(crate) fn is_unknown_hello(&self) -> bool {
+        // The rest of that reply differs between releases.
+        let (start, _) = UNKNOWN_HELLO.split_once(',').expect("it has two clauses");
+        matches!(self, LinkError::Refused(reply) if reply.starts_with(start))
+    }
 }
 
 pub(crate) struct Link {

@@ -121,9 +121,8 @@ impl Watcher {
     async fn run(mut self) {
         loop {
             let Err(mut error) = self.listen(true).await;
-            // A node of 0.1.6 knows only the hello without successors. Any other node repeats its
-            // refusal.
-            if let LinkError::Refused(_) = error {
+            // A node of 0.1.6 knows only the hello without successors.
+            if error.is_unknown_hello() {
                 let Err(again) = self.listen(false).await;
                 error = again;
             }
