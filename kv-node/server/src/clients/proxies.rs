@@ -38,14 +38,18 @@ impl Proxies {
         self.0.lock().values().cloned().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// The other cluster that most proxies keep to, and the number of these proxies.
+    /// The other cluster that most proxies keep to, and the number of these proxies. Anyone can
+    /// pose as a proxy, so one with a login outweighs all without.
     pub(crate) fn most_awaited(&self) -> Option<(String, usize)> {
         let proxies = self.0.lock();
-        let mut counts = BTreeMap::<&String, usize>::new();
-        for cluster in proxies.values().filter_map(|proxy| proxy.keeps_to.as_ref()) {
-            *counts.entry(cluster).or_default() += 1;
+        let mut counts = BTreeMap::<&String, (usize, usize)>::new();
+        for proxy in proxies.values() {
+            let Some(cluster) = &proxy.keeps_to else { continue };
+            let (logged_in, all) = counts.entry(cluster).or_default();
+            *logged_in += usize::from(proxy.learns_members);
+            *all += 1;
         }
-        counts.into_iter().max_by_key(|(_, count)| *count).map(|(cluster, count)| (cluster.clone(), count))
+        counts.into_iter().max_by_key(|(_, counts)| *counts).map(|(cluster, (_, all))| (cluster.clone(), all))
     }
 }
 
@@ -58,5 +62,27 @@ impl ProxyEntry<'_> {
 impl Drop for ProxyEntry<'_> {
     fn drop(&mut self) {
         self.proxies.0.lock().remove(&self.connection_id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_with_a_login_outweighs_those_without() {
+        let proxies = Proxies::default();
+        let _entries =
+            [(1, "real", true), (2, "posed", false), (3, "posed", false)].map(|(id, cluster, learns_members)| {
+                let entry = proxies.entry(id);
+                entry.set(SeenProxy {
+                    host: String::new(),
+                    learns_members,
+                    is_refused: false,
+                    keeps_to: Some(cluster.into()),
+                });
+                entry
+            });
+        assert_eq!(proxies.most_awaited(), Some(("real".to_owned(), 1)));
     }
 }
