@@ -15,7 +15,7 @@ const DRIVER: [(&str, &[&str]); 37] = [
     ("lease", &[]),
     ("reads", &[]),
     ("ownership", &[]),
-    ("kept_notes", &["ownership"]),
+    ("kept_notes", &["ownership", "traits"]),
     ("receipts", &["kept_notes", "ownership"]),
     ("lock", &["receipts"]),
     ("stats", &[]),

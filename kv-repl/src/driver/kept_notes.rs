@@ -5,27 +5,43 @@
 //! submission only when it has the results of its earlier ones, so a submission with a higher
 //! number replaces them.
 //!
-//! The notes are in two generations. When the younger one is large or old, the older one is
-//! dropped.
+//! No node learns when an owner has its last results. So notes end by age, or at the limit of
+//! memory. For that, the owners are in *classes* by the size of their notes, and the class with the
+//! most memory loses its oldest. Large notes therefore cannot displace small ones, nor the reverse.
+//!
+//! | the owner | what is dropped | who is told that notes are missing |
+//! |---|---|---|
+//! | has large notes | these; it joins the first class | that owner |
+//! | is in the first class, or has expired | all that is known of it | each owner that asks from before its last note |
 
-use std::collections::HashMap;
-use std::mem;
+mod submission;
+
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use self::submission::Submission;
 use crate::driver::ownership::{Label, Ownership};
+use crate::driver::traits::StateMachine;
 use crate::planted::{self, Mistake};
 use crate::types::Index;
 
-/// A note stays for at least this time, unless there are too many, and for at most twice this time.
-const GENERATION_TIME_MAX: Duration = Duration::from_secs(40);
-/// About what an owner takes, beside its notes.
-const OWNER_BYTES: usize = 128;
-/// A larger outcome is not kept, because it would displace the notes of all other owners.
+/// An owner is forgotten this long after its last note.
+const AGE_MAX: Duration = Duration::from_secs(80);
+/// About what an owner takes in the two maps, and in the headers of its allocations.
+const ENTRIES_BYTES: usize = 144;
+/// A larger outcome is not kept.
 const OUTCOME_BYTES_MAX: u64 = 8 << 20;
-/// An owner's next submission reuses a list with room for at most so many notes.
-const REUSED_COUNT_MAX: usize = 64;
+/// The buffer for encoding keeps so much memory.
+const SCRATCH_BYTES_MAX: usize = 4 << 10;
+
+/// The first class ends at this size, and each further one at eight times that of the one before.
+const FIRST_CLASS_BYTES: usize = 512;
+const CLASSES_COUNT: usize = 7;
+/// So much of each note does not count for the class. Owners with small results are thus in the
+/// first one however long their pipelines are, where notes accumulate slowly.
+const SMALL_NOTE_BYTES: usize = 32;
 
 /// What is kept of an executed command.
 #[derive(Debug, PartialEq, Eq)]
@@ -74,45 +90,68 @@ impl<O> Executed<O> {
     }
 }
 
+/// The functions of a state machine for its outcomes.
+pub(crate) struct Codec<O> {
+    pub(crate) copy: fn(&O) -> Option<O>,
+    pub(crate) encode: fn(&O, &mut Vec<u8>) -> bool,
+    pub(crate) decode: fn(&[u8]) -> Option<O>,
+}
+
+impl<O> Codec<O> {
+    pub(crate) fn of<S: StateMachine<Outcome = O>>() -> Self {
+        let copy = |outcome: &O| S::copy_outcome(outcome).map(|(copy, _)| copy);
+        Codec { copy, encode: S::encode_outcome, decode: S::decode_outcome }
+    }
+}
+
 pub(crate) struct KeptNotes<O> {
-    /// The limit of both generations together.
     bytes_max: usize,
-    /// No note of a later entry is missing. `None` until an entry is applied.
+    /// Of later entries, only the notes that an owner knows to be lost are missing. `None` until an
+    /// entry is applied.
     complete_after: Option<Index>,
-    old: Generation<O>,
-    young: Generation<O>,
+    /// In boxes, because the nodes of a tree may be half empty.
+    owners: BTreeMap<u64, Box<Owner<O>>>,
+    classes: [Class; CLASSES_COUNT],
+    codec: Codec<O>,
+    scratch: Vec<u8>,
 }
 
-struct Generation<O> {
-    /// The commands of each owner's last submission.
-    by_owner: HashMap<u64, Vec<Executed<O>>>,
-    bytes: usize,
-    /// When it has got its first note, and the index of its last one.
-    began: Option<Instant>,
+struct Owner<O> {
+    /// The number of its last submission.
+    submission: u64,
+    notes: Submission<O>,
+    /// The entry of its last command.
     last: Index,
+    /// The last entry of that submission whose note is missing.
+    lost_until: Index,
 }
 
-impl<O> Default for Generation<O> {
-    fn default() -> Self {
-        Generation { by_owner: HashMap::new(), bytes: 0, began: None, last: Index::ZERO }
-    }
-}
-
-impl<O> Default for KeptNotes<O> {
-    fn default() -> Self {
-        let (old, young) = Default::default();
-        KeptNotes { bytes_max: usize::MAX, complete_after: None, old, young }
-    }
+#[derive(Default)]
+struct Class {
+    /// The entry of each owner's last command, that owner, and when the entry was applied.
+    oldest_first: BTreeMap<(Index, u64), Instant>,
+    bytes: usize,
 }
 
 impl<O> KeptNotes<O> {
+    pub(crate) fn new(codec: Codec<O>) -> Self {
+        let (owners, classes, scratch) = Default::default();
+        KeptNotes { bytes_max: usize::MAX, complete_after: None, owners, classes, codec, scratch }
+    }
+
+    pub(crate) fn limit(&self) -> usize {
+        self.bytes_max
+    }
+
     pub(crate) fn set_limit(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
     }
 
     /// Drops all notes. They count as missing until an entry is applied.
     pub(crate) fn clear(&mut self) {
-        *self = KeptNotes { bytes_max: self.bytes_max, ..KeptNotes::default() };
+        self.complete_after = None;
+        self.owners.clear();
+        self.classes = Default::default();
     }
 
     /// The node has applied the entry after `last`. It is the first since it has started, or since
@@ -121,171 +160,135 @@ impl<O> KeptNotes<O> {
         self.complete_after = Some(last);
     }
 
-    pub(crate) fn add(&mut self, command: Executed<O>, now: Instant) {
+    /// Adds commands in the order of the log.
+    pub(crate) fn add(&mut self, commands: impl Iterator<Item = Executed<O>>, now: Instant) {
         self.expire(now);
-        let young = &mut self.young;
-        young.began.get_or_insert(now);
-        young.last = command.index;
 
-        let commands = young.by_owner.entry(command.owner).or_insert_with(|| {
-            young.bytes += OWNER_BYTES;
-            Vec::new()
-        });
-        young.bytes -= commands.capacity() * size_of::<Executed<O>>();
-        if commands.last().is_some_and(|last| last.submission < command.submission) {
-            young.bytes -= commands.drain(..).map(|replaced| replaced.bytes).sum::<usize>();
-            commands.shrink_to(REUSED_COUNT_MAX);
+        let mut commands = commands.peekable();
+        while let Some(id) = commands.peek().map(|command| command.owner) {
+            let owner = self.owners.entry(id).or_insert_with(Owner::new);
+            self.classes[owner.class()].remove(id, owner);
+            while let Some(command) = commands.next_if(|command| command.owner == id) {
+                owner.add(command, &self.codec, &mut self.scratch);
+            }
+            self.classes[owner.class()].insert(id, owner, now);
         }
-        young.bytes += command.bytes;
-        commands.push(command);
-        young.bytes += commands.capacity() * size_of::<Executed<O>>();
+        self.scratch.clear();
+        self.scratch.shrink_to(SCRATCH_BYTES_MAX);
+
+        while self.bytes() > self.bytes_max {
+            let largest = (0..CLASSES_COUNT).max_by_key(|class| self.classes[*class].bytes).expect("there are classes");
+            if largest == 0 {
+                self.forget_oldest(largest);
+            } else {
+                self.drop_oldest_notes(largest);
+            }
+        }
     }
 
     /// The notes of an owner's commands after the entry `last`, in the order of the log. `None` if
     /// one may be missing, or if the result of a command is not known.
-    pub(crate) fn after(
-        &mut self,
-        owner: u64,
-        last: Index,
-        now: Instant,
-        copy: impl Fn(&O) -> Option<O>,
-    ) -> Option<Vec<Note<O>>> {
+    pub(crate) fn after(&mut self, owner: u64, last: Index, now: Instant) -> Option<Vec<Note<O>>> {
         self.expire(now);
         if last < self.complete_after? {
             return None;
         }
 
-        let kept = [&self.old, &self.young].into_iter().filter_map(|generation| generation.by_owner.get(&owner));
-        let copy_note = |command: &Executed<O>| match *command.note.as_ref()? {
-            Note::Receipt(ref note) => Some(Note::Receipt(note.clone())),
-            Note::Outcome { request, label, ref outcome } => {
-                Some(Note::Outcome { request, label, outcome: copy(outcome)? })
-            }
-        };
-        kept.flatten().filter(|command| command.index > last).map(copy_note).collect()
+        match self.owners.get(&owner) {
+            None => Some(Vec::new()),
+            Some(owner) if last < owner.lost_until => None,
+            Some(owner) => owner.notes.after(last, &self.codec),
+        }
     }
 
     /// Drops all notes, as if the node had loaded a checkpoint that ends with `last`.
     #[cfg(all(feature = "testing", feature = "store"))]
     pub(crate) fn forget_until(&mut self, last: Index) {
-        let last = last.max(self.old.last).max(self.young.last);
+        let last = self.owners.values().map(|owner| owner.last).fold(last, Index::max);
         self.clear();
         self.begin_after(last);
     }
 
+    fn bytes(&self) -> usize {
+        self.classes.iter().map(|class| class.bytes).sum()
+    }
+
     fn expire(&mut self, now: Instant) {
-        let age = |generation: &Generation<O>| generation.began.map_or(Duration::ZERO, |began| now - began);
-        if self.young.bytes > self.bytes_max / 2 || age(&self.young) > GENERATION_TIME_MAX {
-            self.drop_old();
-            self.old = mem::take(&mut self.young);
-        }
-        if age(&self.old) > 2 * GENERATION_TIME_MAX {
-            self.drop_old();
+        for class in 0..CLASSES_COUNT {
+            while self.classes[class].oldest().is_some_and(|(_, applied_at)| now - applied_at > AGE_MAX) {
+                self.forget_oldest(class);
+            }
         }
     }
 
-    fn drop_old(&mut self) {
-        let dropped = mem::take(&mut self.old);
+    fn forget_oldest(&mut self, class: usize) {
+        let (id, _) = self.classes[class].oldest().expect("the class has an owner");
+        let owner = self.owners.remove(&id).expect("an owner in a class is kept");
+        self.classes[class].remove(id, &owner);
         if !planted::is(Mistake::DroppedNotesPassForNone) {
-            self.complete_after = self.complete_after.map(|index| index.max(dropped.last));
+            self.complete_after = self.complete_after.map(|index| index.max(owner.last));
+        }
+    }
+
+    fn drop_oldest_notes(&mut self, class: usize) {
+        let (id, applied_at) = self.classes[class].oldest().expect("the class has an owner");
+        let owner = self.owners.get_mut(&id).expect("an owner in a class is kept");
+        self.classes[class].remove(id, owner);
+        owner.notes = Submission::default();
+        if !planted::is(Mistake::DroppedNotesPassForNone) {
+            owner.lost_until = owner.last;
+        }
+        self.classes[owner.class()].insert(id, owner, applied_at);
+    }
+}
+
+impl<O> Owner<O> {
+    fn new() -> Box<Self> {
+        Box::new(Owner { submission: 0, notes: Submission::default(), last: Index::ZERO, lost_until: Index::ZERO })
+    }
+
+    fn add(&mut self, command: Executed<O>, codec: &Codec<O>, scratch: &mut Vec<u8>) {
+        if self.submission < command.submission {
+            self.notes.clear();
+            self.lost_until = Index::ZERO;
+        }
+        self.submission = command.submission;
+        self.last = command.index;
+
+        match command.note {
+            Some(note) => self.notes.push(command.index, note, command.bytes, codec, scratch),
+            None => self.lost_until = command.index,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        ENTRIES_BYTES + size_of::<Self>() + self.notes.bytes()
+    }
+
+    fn class(&self) -> usize {
+        let bytes = self.notes.bytes().saturating_sub(self.notes.count() * SMALL_NOTE_BYTES);
+        let class = (bytes / FIRST_CLASS_BYTES).checked_ilog(8).map_or(0, |log| log as usize + 1);
+        class.min(CLASSES_COUNT - 1)
+    }
+}
+
+impl Class {
+    fn oldest(&self) -> Option<(u64, Instant)> {
+        self.oldest_first.first_key_value().map(|((_, id), applied_at)| (*id, *applied_at))
+    }
+
+    fn insert<O>(&mut self, id: u64, owner: &Owner<O>, applied_at: Instant) {
+        self.oldest_first.insert((owner.last, id), applied_at);
+        self.bytes += owner.bytes();
+    }
+
+    /// A new owner is in no class yet.
+    fn remove<O>(&mut self, id: u64, owner: &Owner<O>) {
+        if self.oldest_first.remove(&(owner.last, id)).is_some() {
+            self.bytes -= owner.bytes();
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::planted::assert_found;
-    use crate::types::Term;
-
-    /// Its outcomes are texts, like its receipts.
-    struct Kept(KeptNotes<&'static str>, Instant);
-
-    impl Kept {
-        fn after_entry(last: u64) -> Kept {
-            let mut notes = KeptNotes::default();
-            notes.begin_after(Index::new(last));
-            Kept(notes, Instant::now())
-        }
-
-        fn add_receipt(&mut self, submission: (u64, u64), index: u64, note: Option<&str>) {
-            self.0.add(Executed::with_receipt(submission, Index::new(index), note.map(str::as_bytes)), self.1);
-        }
-
-        fn add_outcome(&mut self, (owner, first, position): (u64, u64, u16), index: u64, outcome: (&'static str, u64)) {
-            let ownership = Ownership { term: Term::new(1), owner, first, position, label: Label::default() };
-            self.0.add(Executed::owned(ownership, Index::new(index), Some(outcome)), self.1);
-        }
-
-        fn of(&mut self, owner: u64, last: u64) -> Option<String> {
-            let text = |note| match note {
-                Note::Receipt(note) => String::from_utf8_lossy(&note).into_owned(),
-                Note::Outcome { request, outcome, .. } => format!("{request}:{outcome} "),
-            };
-            let notes = self.0.after(owner, Index::new(last), self.1, |outcome| Some(*outcome))?;
-            Some(notes.into_iter().map(text).collect())
-        }
-    }
-
-    #[test]
-    fn an_owner_gets_the_notes_of_its_last_request_or_learns_that_they_are_incomplete() {
-        assert_eq!(Kept(KeptNotes::default(), Instant::now()).of(1, 9), None);
-
-        let mut kept = Kept::after_entry(4);
-        for (request, index, note) in [((1, 0), 5, "first"), ((2, 0), 6, "other"), ((1, 3), 7, "a"), ((1, 3), 8, "b")] {
-            kept.add_receipt(request, index, Some(note));
-        }
-        assert_eq!(
-            [3, 4, 7, 8].map(|last| kept.of(1, last)),
-            [None, Some("ab".into()), Some("b".into()), Some("".into())]
-        );
-
-        kept.add_receipt((1, 3), 9, None);
-        assert_eq!([8, 9].map(|last| kept.of(1, last)), [None, Some("".into())]);
-    }
-
-    #[test]
-    fn the_outcomes_of_a_submission_stay_together() {
-        let mut kept = Kept::after_entry(0);
-        kept.add_receipt((1, 0), 1, Some("earlier"));
-        kept.add_outcome((1, 4, 0), 2, ("a", 1));
-        kept.add_outcome((1, 4, 2), 3, ("b", 1));
-        assert_eq!(kept.of(1, 0).as_deref(), Some("4:a 6:b "));
-        kept.add_outcome((1, 7, 0), 4, ("c", 1));
-        assert_eq!(kept.of(1, 0).as_deref(), Some("7:c "));
-    }
-
-    #[test]
-    fn notes_end_by_age_and_then_count_as_missing() {
-        let mut kept = Kept::after_entry(0);
-        kept.add_receipt((1, 0), 5, Some("note"));
-        kept.1 += 2 * GENERATION_TIME_MAX;
-        assert_eq!(kept.of(1, 0).as_deref(), Some("note"));
-        kept.1 += GENERATION_TIME_MAX;
-        assert_eq!([0, 5].map(|last| kept.of(1, last)), [None, Some("".into())]);
-    }
-
-    #[test]
-    fn outcomes_end_by_the_size_of_what_they_share_and_then_count_as_missing() {
-        assert_found(Mistake::DroppedNotesPassForNone, "Some", || {
-            let mut kept = Kept::after_entry(0);
-            kept.0.set_limit(20_000);
-            for owner in 1..=3 {
-                kept.add_outcome((owner, 0, 0), owner, ("large", 10_000));
-            }
-            assert_eq!(kept.of(1, 0), None);
-            assert_eq!(kept.of(3, 2).as_deref(), Some("0:large "));
-        });
-    }
-
-    #[test]
-    fn an_outcome_above_the_limit_is_missing_only_for_its_owner() {
-        let mut kept = Kept::after_entry(0);
-        kept.0.set_limit(20_000);
-        kept.add_outcome((1, 0, 0), 1, ("small", 1));
-        for first in 0..3 {
-            kept.add_outcome((2, first, 0), 2 + first, ("huge", OUTCOME_BYTES_MAX + 1));
-        }
-        assert_eq!([1, 2].map(|owner| kept.of(owner, 0)), [Some("0:small ".into()), None]);
-    }
-}
+mod tests;

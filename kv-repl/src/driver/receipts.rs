@@ -260,10 +260,7 @@ impl<O> ReceiptReader<O> {
             if let Some(last) = self.complete_after.take() {
                 kept.begin_after(last);
             }
-            let now = Instant::now();
-            for command in self.of_owners.drain(..) {
-                kept.add(command, now);
-            }
+            kept.add(self.of_owners.drain(..), Instant::now());
         }
         if self.executed.is_empty() && !self.has_term_changed {
             return;
@@ -305,17 +302,21 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::driver::kept_notes::Note;
+    use crate::driver::kept_notes::{Codec, Note};
     use crate::planted::assert_found;
     use crate::types::{EntryId, Kind};
 
     const ME: NodeId = NodeId::new(2);
 
+    fn no_notes() -> Arc<Mutex<KeptNotes<()>>> {
+        Arc::new(Mutex::new(KeptNotes::new(Codec { copy: |()| Some(()), encode: |(), _| false, decode: |_| None })))
+    }
+
     /// What a request in term 3 learns from entries, each with its term, its kind, and what has
     /// become of its command.
     fn learned(nonce: u64, entries: &[(u64, Kind, Execution)]) -> Vec<Receipt> {
         let expected = Arc::new(Expected::default());
-        let mut reader = ReceiptReader::<()>::new(expected.clone(), Arc::default(), ME, 7);
+        let mut reader = ReceiptReader::new(expected.clone(), no_notes(), ME, 7);
         let mut receipts = expected.add(ME, NodeId::new(1), Term::new(3)).expect("the term has not ended");
         let payload = [&ReceiptId { nonce, ..receipts.id() }.to_bytes()[..], b"note"].concat();
         for (index, (term, kind, execution)) in (1..).zip(entries) {
@@ -351,9 +352,9 @@ mod tests {
 
     /// The notes that are kept for a request from outside, after a first entry and these.
     fn kept(entries: &[(u64, Kind, Execution)]) -> Option<Vec<Note<()>>> {
-        let kept = Arc::default();
+        let kept = no_notes();
         let mut reader = ReceiptReader::new(Arc::default(), Arc::clone(&kept), ME, 7);
-        let notes_after = |last| kept.lock().after(9, Index::new(last), Instant::now(), |()| Some(()));
+        let notes_after = |last| kept.lock().after(9, Index::new(last), Instant::now());
         let payload = [&ReceiptId::of_owner(Term::new(3), 9, 0).to_bytes()[..], b"note"].concat();
         for (index, (term, kind, execution)) in
             (1..).zip([&[(3, kind::COMMAND, Execution::Succeeded)], entries].concat())
@@ -388,7 +389,7 @@ mod tests {
     #[test]
     fn a_request_that_may_have_missed_entries_learns_nothing() {
         let expected = Arc::new(Expected::default());
-        let mut reader = ReceiptReader::<()>::new(expected.clone(), Arc::default(), ME, 7);
+        let mut reader = ReceiptReader::new(expected.clone(), no_notes(), ME, 7);
         let mut receipts = expected.add(ME, NodeId::new(1), Term::new(3)).expect("the term has not ended");
         reader.skip();
         let later = EntryId::new(Term::new(4), Index::new(9));

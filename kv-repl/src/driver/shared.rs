@@ -26,7 +26,7 @@ use self::time::SharedTime;
 use crate::driver::changes::Changes;
 use crate::driver::halt::Halting;
 use crate::driver::intake::Intake;
-use crate::driver::kept_notes::KeptNotes;
+use crate::driver::kept_notes::{Codec, KeptNotes};
 use crate::driver::lease::ShownLease;
 use crate::driver::observer::Observation;
 use crate::driver::obstacle::Obstacle;
@@ -287,7 +287,7 @@ impl<S: StateMachine> Shared<S> {
             waiting_reads: Mutex::new(Vec::new()),
             pending: Mutex::new(PendingWrites::new()),
             receipts: Arc::default(),
-            notes: Arc::default(),
+            notes: Arc::new(Mutex::new(KeptNotes::new(Codec::of::<S>()))),
             intake: Arc::default(),
             overwrites: Mutex::default(),
             is_awaited: AtomicBool::new(false),

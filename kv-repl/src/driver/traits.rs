@@ -130,6 +130,17 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
         None
     }
 
+    /// Appends the bytes of an outcome, if they are a cheaper way to keep it than a
+    /// [copy](Self::copy_outcome). Returns whether it has. By default, none is encoded.
+    fn encode_outcome(_outcome: &Self::Outcome, _out: &mut Vec<u8>) -> bool {
+        false
+    }
+
+    /// Decodes the bytes of [`encode_outcome`](Self::encode_outcome), which this process has made.
+    fn decode_outcome(_bytes: &[u8]) -> Option<Self::Outcome> {
+        None
+    }
+
     /// Whether a command with this outcome was refused. Then its receipt does not count.
     fn is_failure(_outcome: &Self::Outcome) -> bool {
         false

@@ -52,6 +52,18 @@ impl StateMachine for Store {
         Some((outcome.clone(), whole_outcome::size_bytes(outcome)))
     }
 
+    fn encode_outcome(outcome: &Outcome, out: &mut Vec<u8>) -> bool {
+        if whole_outcome::shares_much(outcome) {
+            return false;
+        }
+        outcome.encode(out);
+        true
+    }
+
+    fn decode_outcome(bytes: &[u8]) -> Option<Outcome> {
+        Outcome::decode(&Bytes::copy_from_slice(bytes)).ok()
+    }
+
     fn is_failure(outcome: &Outcome) -> bool {
         outcome.is_failure()
     }

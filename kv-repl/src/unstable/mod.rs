@@ -15,7 +15,7 @@ pub use crate::driver::handle::intake::intake_of;
 pub use crate::driver::handle::leadership::begin_shutdown;
 pub use crate::driver::handle::log_end::LogEnd;
 pub use crate::driver::handle::log_lock::LogLock;
-pub use crate::driver::handle::owned::{OwnedCommand, notes_of, write_owned};
+pub use crate::driver::handle::owned::{OwnedCommand, notes_bytes_max, notes_of, write_owned};
 pub use crate::driver::intake::{Announcement, Intake};
 pub use crate::driver::kept_notes::Note;
 pub use crate::driver::lock::{AppendId, Derived, DerivedCommand, LockError};

@@ -25,6 +25,19 @@ use crate::types::piece::Extent;
 /// The key and the level of the ops.
 const KEY: &[u8] = b"k";
 const LEVEL: u16 = 8;
+/// A longer string is cheaper to share than to copy.
+const COPIED_BYTES_MAX: usize = 1 << 10;
+
+/// Whether an outcome shares a collection or a long string with the store. Any other is whole after
+/// [`Outcome::encode`], which takes time in proportion to the work of its op.
+pub fn shares_much(outcome: &Outcome) -> bool {
+    parts(outcome).iter().any(|part| match part {
+        Outcome::Value(Some(stored)) => stored.kind != Kind::String || stored.as_ref().value.len() > COPIED_BYTES_MAX,
+        Outcome::Previous { value: Some(value), .. } => value.len() > COPIED_BYTES_MAX,
+        Outcome::Pairs(_) => true,
+        _ => false,
+    })
+}
 
 /// The most memory that an outcome keeps alive, once the store has replaced all that it shares.
 pub fn size_bytes(outcome: &Outcome) -> u64 {
@@ -70,9 +83,12 @@ pub fn decode(bytes: &Bytes) -> Option<Outcome> {
     (reader.remaining() == 0).then_some(outcome)
 }
 
+fn parts(outcome: &Outcome) -> &[Outcome] {
+    if let Outcome::Transaction { outcomes, .. } = outcome { outcomes } else { slice::from_ref(outcome) }
+}
+
 fn collections(outcome: &Outcome) -> impl Iterator<Item = StoredValueRef<'_>> {
-    let parts = if let Outcome::Transaction { outcomes, .. } = outcome { outcomes } else { slice::from_ref(outcome) };
-    parts.iter().filter_map(|part| match part {
+    parts(outcome).iter().filter_map(|part| match part {
         Outcome::Value(Some(stored)) if stored.kind != Kind::String => Some(stored.as_ref()),
         _ => None,
     })

@@ -172,7 +172,7 @@ impl World {
             config.read_timeout = config.write_timeout;
             config.hopeless_timeout = Duration::from_millis(500);
             if self.scene.keeps_few_outcomes {
-                *config.notes_bytes_max_mut() = 4 << 10;
+                *config.notes_bytes_max_mut() = 1 << 10;
             }
         });
 

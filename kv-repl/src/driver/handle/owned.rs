@@ -38,6 +38,10 @@ pub fn write_owned<S: StateMachine>(
 /// What this node has kept of an owner's commands after the entry `last`, in the order of the log.
 /// Those of its earlier submissions may be left out. `None` if another one may be missing.
 pub fn notes_of<S: StateMachine>(replica: &Replica<S>, owner: u64, last: Index) -> Option<Vec<Note<S::Outcome>>> {
-    let copy = |outcome: &S::Outcome| S::copy_outcome(outcome).map(|(copy, _)| copy);
-    replica.inner.shared.notes.lock().after(owner, last, Instant::now(), copy)
+    replica.inner.shared.notes.lock().after(owner, last, Instant::now())
+}
+
+/// The most memory that this node uses for the notes of all owners.
+pub fn notes_bytes_max<S: StateMachine>(replica: &Replica<S>) -> usize {
+    replica.inner.shared.notes.lock().limit()
 }
