@@ -21,6 +21,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::allowances::{Allowance, Grants};
 use super::connections::NODE_IDS;
 use super::proxy_ports::ProxyPorts;
 use super::shard_positions::Intake;
@@ -52,6 +53,7 @@ pub(crate) struct Attachment {
     /// Whether its position is about to be older than the messages that the nodes keep.
     pub(crate) needs_token: AtomicBool,
     pub(crate) departure: Departure,
+    pub(crate) allowance: Mutex<Allowance>,
     ending: OnceLock<Ending>,
     wait: Mutex<Wait>,
     scripts: Mutex<Scripts>,
@@ -111,7 +113,7 @@ struct Scripts {
 }
 
 impl Attachment {
-    pub(crate) fn new(hello: ClientHello, term: Term) -> Attachment {
+    pub(crate) fn new(hello: ClientHello, term: Term, allowance: Allowance) -> Attachment {
         let ClientHello { id, attempt, serves_shards, .. } = hello;
         let (first_request, input_limit, needs_token, departure, ending, wait, scripts) = Default::default();
         Attachment {
@@ -124,6 +126,7 @@ impl Attachment {
             salt: getrandom::u32().expect("the system has random numbers"),
             needs_token,
             departure,
+            allowance: Mutex::new(allowance),
             ending,
             wait,
             scripts,
@@ -223,6 +226,7 @@ pub(crate) struct Attachments {
     leadership: watch::Sender<(Term, Option<NodeId>)>,
     has_listener: tokio::sync::Notify,
     cluster: OnceLock<[u8; 16]>,
+    pub(crate) grants: Arc<Grants>,
 }
 
 impl Attachments {

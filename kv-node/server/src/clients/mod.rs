@@ -2,6 +2,7 @@
 //! requests. A session's own state is [`Client`](crate::node::client::Client).
 
 pub(crate) mod aggregations;
+pub(crate) mod allowances;
 pub(crate) mod attachment;
 pub(crate) mod backlog;
 pub(crate) mod buffers;

@@ -48,7 +48,7 @@ impl Batch<'_> {
                 return Some(Next::Wait);
             }
 
-            if self.immediate_bytes > REPLIES_BYTES_MAX {
+            if self.immediate_bytes > REPLIES_BYTES_MAX || self.exceeds_allowance(client, request) {
                 return Box::pin(self.stops_for_room(client)).await.then_some(Next::Wait);
             }
             if request.command.is_some_and(takes_turns) {
@@ -108,13 +108,14 @@ impl Batch<'_> {
         self.records.extend(last);
     }
 
-    /// Takes the steps so far, so that the large replies behind them can be sent before more are
-    /// made. Returns false if the connection has to close instead.
+    /// Takes the steps so far, so that their replies can be sent before more requests are
+    /// admitted. Returns false if the connection has to close instead.
     async fn stops_for_room(&mut self, client: &mut Client) -> bool {
         self.take_steps(client, true).await;
 
         if !self.waits_for_room() && self.fence.closes_at.is_none() {
             self.immediate_bytes = 0;
+            self.kept_bytes = 0;
             self.wait = Some(Wait::Room);
         }
         self.waits_for_room()
@@ -186,6 +187,7 @@ impl Batch<'_> {
             client.watched.is_incomplete |= is_failed_watch(client, request, &record.reply.frame);
             self.see_refusals(client, position..position + 1);
         }
+        self.count_kept_bytes(client);
 
         // The next request depends on the outcome of this one.
         let is_provisional = |before: &Vec<_>| !before.is_empty() || client.database != self.records[position].database;

@@ -120,7 +120,7 @@ impl Batch<'_> {
         note_remote_writes(client, &jobs[..frames.len()]);
 
         let repeats = frames.iter().any(is_moving) && Box::pin(Batch::may_repeat_jobs(client)).await;
-        self.take_replies(&jobs, frames, repeats);
+        self.take_replies(client, &jobs, frames, repeats);
         if repeats {
             Box::pin(self.handle_again(client, false)).await;
         }
@@ -140,7 +140,7 @@ impl Batch<'_> {
 
     /// A request keeps its step if it has not run yet, if it has met a hand-over that is over by
     /// now, or if it is a read that was refused only with the writes around it.
-    fn take_replies(&mut self, jobs: &[Job], frames: Vec<Frame>, repeats: bool) {
+    fn take_replies(&mut self, client: &Client, jobs: &[Job], frames: Vec<Frame>, repeats: bool) {
         let is_read = |job: &Job| job.work.passenger == Some(Passenger::Read);
         let has_run =
             |(job, reply): (&Job, &Frame)| if is_read(job) { reply.refusal().is_none() } else { may_have_run(reply) };
@@ -155,7 +155,11 @@ impl Batch<'_> {
             let is_read_again = has_writes && is_read(job) && Some(number) > last_run;
             match frames.next().filter(|reply| !(is_read_again || repeats && is_moving(reply))) {
                 Some(reply) => {
-                    self.copied_bytes += reply.size_bytes();
+                    let bytes = reply.size_bytes();
+                    self.copied_bytes += bytes;
+                    if let Some(attachment) = client.attachment().filter(|_| has_writes) {
+                        record.note_result(&mut attachment.allowance.lock(), bytes);
+                    }
                     record.end_with(reply);
                 }
                 None if job.work.passenger.is_none() => record.step = Some(Step::Job(job.work.clone())),

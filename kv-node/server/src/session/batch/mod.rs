@@ -20,6 +20,7 @@
 
 mod admit;
 mod again;
+mod allowance;
 mod jobs;
 mod label;
 mod owned;
@@ -118,6 +119,8 @@ pub(super) struct Batch<'a> {
     share: Option<Share>,
     /// The memory of the replies that were made on admission, since it last stopped to send them.
     immediate_bytes: usize,
+    /// The memory that the nodes will probably keep for the writes that it has admitted since then.
+    kept_bytes: usize,
     /// The permit of its last step, if this has read many elements. The session drops it once the
     /// replies count in the outbox.
     pub(super) permit: Option<OwnedSemaphorePermit>,
@@ -166,6 +169,7 @@ impl<'a> Batch<'a> {
             copied_bytes: 0,
             share: None,
             immediate_bytes: 0,
+            kept_bytes: 0,
             permit: None,
             jobs_end: 0,
             last_call: LastCall::NONE,
@@ -312,6 +316,9 @@ impl<'a> Batch<'a> {
                 let has_writes = self.records[self.done..].iter().any(Record::will_write);
                 while has_writes && client.node.pause.paused().is_some() {
                     client.node.pause.changed().await;
+                }
+                if let Some(attachment) = client.attachment() {
+                    attachment.allowance.lock().go_on();
                 }
             }
         }
@@ -470,10 +477,7 @@ impl<'a> Batch<'a> {
 
     /// Whether a trip may write while the proxy of the client lacks an earlier reply.
     fn must_send_before(&self, trip: &Trip) -> bool {
-        let writes = |record: &Record| match &record.step {
-            Some(Step::Job(work)) => !work.is_read_only(),
-            step => matches!(step, Some(Step::Write(_))),
-        };
+        let writes = Record::has_kept_result;
         self.replay.as_ref().is_some_and(|replay| replay.must_send_first())
             && matches!(trip, Trip::Jobs { end } | Trip::Writes { end } if self.records[self.done..*end].iter().any(writes))
     }

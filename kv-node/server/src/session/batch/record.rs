@@ -72,6 +72,14 @@ impl Record {
         matches!(self.step, Some(Step::Write(_) | Step::Job(_)))
     }
 
+    /// Whether its step may change data, so that the nodes keep its result for a proxy.
+    pub(super) fn has_kept_result(&self) -> bool {
+        match &self.step {
+            Some(Step::Job(work)) => !work.is_read_only(),
+            step => matches!(step, Some(Step::Write(_))),
+        }
+    }
+
     /// Whether its step may make the data larger. A script decides that when it runs.
     pub(super) fn may_add_data(&self, request: Request<'_>) -> bool {
         self.will_write()

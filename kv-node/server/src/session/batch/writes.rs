@@ -58,6 +58,7 @@ impl Batch<'_> {
             tracking.end_writes(own);
         }
 
+        self.note_outcomes(client, &outcomes);
         let last_run = outcomes.iter().rposition(|outcome| outcome.as_ref().err().is_none_or(may_have_run));
         let records = self.records[self.done..end].iter_mut().zip(&self.requests[self.done..]);
         let submitted = records.filter(|(record, _)| record.is_pending());

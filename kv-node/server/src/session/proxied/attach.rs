@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use kv_node_proxy::frame::{ClientHello, Malformed, ToNode, ToProxy};
 use kv_node_resp::Frame;
-use kv_repl::unstable::Note;
+use kv_repl::unstable::{Note, notes_bytes_max};
 use kv_repl::{Replica, Role};
 use kv_store::{Outcome, Store, Term};
 use tokio::io::AsyncReadExt;
@@ -29,6 +29,7 @@ use super::send;
 use super::state::{LOGIN, Stored, may_select};
 use super::token::{Token, check_count};
 use crate::access::protection::{Admission, REFUSAL};
+use crate::clients::allowances::Allowance;
 use crate::clients::attachment::{Attachment, Wait};
 use crate::clients::connections::{Connection, Listed};
 use crate::jobs::trace::JobTrace;
@@ -105,7 +106,8 @@ async fn try_attach<'a, S: ClientStream>(
         }
     }
 
-    let attachment = Arc::new(Attachment::new(hello, term));
+    let allowance = Allowance::new(&node.attachments.grants, notes_bytes_max(replica));
+    let attachment = Arc::new(Attachment::new(hello, term, allowance));
     let mut connection = Connection::new(attachment.client_id(), first.connection.endpoints.clone());
     connection.attachment = Some(Arc::clone(&attachment));
     connection.mailbox.limit_by(&node.options.message_limit);

@@ -164,7 +164,9 @@ impl Proxied {
 
         batch.write_audit_lines();
         outbox.reserve(batch.ready());
-        let following = if ticket.is_some() { Following::Awaited } else { Following::Replies };
+        let last_frame = if batch.has_pending_writes() { None } else { Some(self.link.frames_count() + 1) };
+        let is_grant_wanted = self.link.attachment().allowance.lock().note_replies(last_frame);
+        let following = if ticket.is_some() || is_grant_wanted { Following::Awaited } else { Following::Replies };
         self.link.put(outbox, batch.take_ready().chain(letters), following)?;
         if let Some(ticket) = ticket {
             self.frames.confirm_at(ticket, self.link.frames_count());

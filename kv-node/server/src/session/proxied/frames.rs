@@ -118,6 +118,7 @@ impl Frames {
                 }
                 Ok(Some((ToNode::End { silence_ms }, length))) => {
                     self.attachment.departure.note_close(Duration::from_millis(silence_ms));
+                    self.attachment.allowance.lock().note_close();
                     self.has_ended = true;
                     length
                 }
@@ -138,6 +139,7 @@ impl Frames {
         for (ticket, _) in self.tickets.extract_if(.., |(_, count)| *count <= self.acknowledged_count) {
             ticket.confirm();
         }
+        self.attachment.allowance.lock().note_acknowledgment(self.acknowledged_count);
         self.window.note_received((input.len() - before) as u64, self.acknowledged_count)
     }
 }

@@ -53,7 +53,7 @@ const LETTERS_BYTES: usize = 128 << 10;
 pub(in crate::session) enum Following {
     Replies,
     /// Replies or nothing, and the proxy has to acknowledge the frame at once. The ticket of a pop
-    /// waits for that, or a change of the window.
+    /// waits for that, a change of the window, or the end of a grant.
     Awaited,
     Letters,
 }

@@ -8,7 +8,8 @@
 //! 2. **Each output has a [token](token).** It says where in the input the next leader begins, and
 //!    which requests have been answered. The proxy also keeps the [state](state) at that place.
 //! 3. **A write waits until the proxy has all earlier replies,** except the small ones that are
-//!    kept with it. Otherwise a read that runs again could see it.
+//!    kept with it. Otherwise a read that runs again could see it. A long pipeline is split where
+//!    its [allowance](crate::clients::allowances) ends, so that the nodes can keep its outcomes.
 //! 4. **Where another client would get `CLUSTERDOWN` or `UNKNOWN`, the link ends.**
 //!
 //! The next leader makes sure that no earlier write can still be executed, restores the state, and

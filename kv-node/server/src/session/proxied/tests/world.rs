@@ -11,7 +11,7 @@ use kv_node_proxy::frame::{ClientHello, Hello, ToNode, ToProxy};
 use kv_node_proxy::{Arrival, Connected, Dialer, Options, Proxy};
 use kv_repl::testing::MemoryLog;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::unstable::ReplicatedStoreExt;
+use kv_repl::unstable::{ReplicaConfigExt, ReplicatedStoreExt};
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore, Role};
 use kv_store::{Outcome, Store};
 use parking_lot::Mutex;
@@ -96,6 +96,15 @@ impl World {
 
     /// The nodes of a `shard` do none of its work, so only the test changes its slots.
     pub(super) async fn start_as(shard: Option<ShardOptions>) -> World {
+        World::start_with(shard, |_| {}).await
+    }
+
+    /// Each node keeps so many bytes of results.
+    pub(super) async fn start_keeping(bytes_max: usize) -> World {
+        World::start_with(None, |config| *config.notes_bytes_max_mut() = bytes_max).await
+    }
+
+    async fn start_with(shard: Option<ShardOptions>, configure: impl Fn(&mut ReplicaConfig)) -> World {
         let (dir, network) = (tempfile::tempdir().expect("a directory"), MemoryNetwork::new());
         let transports = MEMBERS.map(|(_, address)| network.transport(address));
         let replicas = join_all(MEMBERS.into_iter().zip(transports).map(|((id, address), transport)| {
@@ -107,6 +116,7 @@ impl World {
             config.raft.election_timeout_min = Duration::from_millis(2500);
             config.raft.election_timeout_max = Duration::from_millis(3500);
             (config.write_timeout, config.read_timeout) = (PATIENCE, PATIENCE);
+            configure(&mut config);
             Replica::<Store>::start(config, MemoryLog::default(), transport)
         }));
         let replicas: Vec<_> = replicas.await.into_iter().map(|replica| replica.expect("it starts")).collect();
