@@ -12,12 +12,21 @@ pub(crate) struct ShardPosition {
     /// Names that log. The indexes of a shard that was restored or put back mean other entries.
     pub(crate) log: Arc<str>,
     pub(crate) index: Index,
+    /// The term and the epoch of the shard's last report. Only they show a node that has started
+    /// since that the shard was put back.
+    pub(crate) term: u64,
+    pub(crate) epoch: u64,
 }
 
 impl ShardPosition {
+    /// Whether this is a position in the log from which `reported` comes, as far as that can tell.
+    pub(crate) fn is_in_log_of(&self, reported: &ShardPosition) -> bool {
+        self.term <= reported.term && self.epoch <= reported.epoch && self.log == reported.log
+    }
+
     /// Whether `other` is this entry or an earlier one.
     pub(crate) fn covers(&self, other: &ShardPosition) -> bool {
-        other.index <= self.index && other.log == self.log
+        other.index <= self.index && self.is_in_log_of(other)
     }
 }
 

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | within what it keeps | delivers the rest |
 //! | ahead of its own | leaves out the messages up to there |
-//! | older, in another log, or known to only one of the two | closes the connection |
+//! | older, in another log, of a later term or epoch, or known to only one of the two | closes the connection |
 //!
 //! Keyspace notifications come only from this shard, so their subscribers resume in the last case
 //! too, unless a client of another shard is known to `PUBLISH` on such channels.
@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_store::Index;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::resuming::Interest;
@@ -33,6 +34,9 @@ use crate::clients::shard_positions::{Intake, ShardPosition, ShardPositions};
 
 /// A node keeps this many times more of its own shard's messages than of all others together.
 const OWN_SHARE: usize = 4;
+/// How long a subscriber waits for reports that its earlier leader had already.
+const REPORT_WAIT_MAX: Duration = Duration::from_secs(1);
+const LOOK_PAUSE: Duration = Duration::from_millis(10);
 
 /// What a node of another shard says about the messages that it passes on.
 pub(crate) struct Progress {
@@ -79,7 +83,7 @@ impl Kept {
 
 impl Sender {
     fn has_all_after(&self, position: &ShardPosition) -> bool {
-        position.log == self.position.log && self.complete_after.is_some_and(|after| after <= position.index)
+        position.is_in_log_of(&self.position) && self.complete_after.is_some_and(|after| after <= position.index)
     }
 
     fn after(&self, index: Index) -> impl Iterator<Item = &Kept> {
@@ -194,10 +198,15 @@ impl PubSub {
         let mut count = 0usize;
         for kind in [Kind::Channel, Kind::Pattern] {
             for (name, connection) in registry.of_log.subscriptions_of(kind) {
-                // A client that has resumed is older than its connection to this node.
-                let has_resumed = connection.attachment.as_ref().is_some_and(|own| own.intake().resumed_at().is_some());
-                let has_waited =
-                    connection.age() >= age_min || has_resumed && registry.other_shards.may_concern(kind, name);
+                let is_older = connection.age() >= age_min;
+                let has_waited = match &connection.attachment {
+                    // A client that has resumed is older than its connection to this node.
+                    Some(attachment) => {
+                        let has_resumed = attachment.intake().resumed_at().is_some();
+                        (is_older || has_resumed) && registry.other_shards.may_concern(kind, name)
+                    }
+                    None => is_older,
+                };
                 if has_waited && connection.mailbox.close() {
                     self.connections.end(connection.id);
                     count += 1;
@@ -224,6 +233,25 @@ impl PubSub {
     /// The shard was removed.
     pub(crate) fn forget_shard(&self, shard: u64) {
         self.listeners.lock().other_shards.senders.remove(&shard);
+    }
+
+    /// Waits a moment if this node has not yet heard the reports that these positions come from.
+    /// When a machine stops, all its shards change their terms at once.
+    pub(crate) async fn await_reports(&self, positions: &ShardPositions) {
+        let waiting = async {
+            while !self.has_reports(positions) {
+                sleep(LOOK_PAUSE).await;
+            }
+        };
+        // The resume decides what a missing report means.
+        let _ = timeout(REPORT_WAIT_MAX, waiting).await;
+    }
+
+    fn has_reports(&self, positions: &ShardPositions) -> bool {
+        let registry = self.listeners.lock();
+        positions.iter().all(|(shard, position)| {
+            registry.other_shards.senders.get(shard).is_some_and(|sender| position.is_in_log_of(&sender.position))
+        })
     }
 
     /// Gives a [paused](Intake::Paused) client, which has these subscriptions, the messages since
@@ -261,7 +289,7 @@ mod tests {
     use super::*;
 
     fn at(log: &str, index: u64) -> ShardPosition {
-        ShardPosition { log: log.into(), index: Index::new(index) }
+        ShardPosition { log: log.into(), index: Index::new(index), term: 3, epoch: 3 }
     }
 
     fn report(all: &mut OtherShards, shard: u64, position: ShardPosition, quiet_after: Option<u64>, has_gap: bool) {
@@ -294,6 +322,17 @@ mod tests {
         assert_eq!(missed(&all, &[(2, at("restored", 12)), (3, at("c", 21))]), None);
         assert_eq!(missed(&all, &[(2, at("b", 12))]), None);
         assert_eq!(missed(&all, &[(2, at("b", 12)), (3, at("c", 21)), (4, at("d", 1))]), None);
+    }
+
+    #[test]
+    fn a_position_is_not_ahead_if_the_shard_was_put_back_before_this_node_started() {
+        let mut all = OtherShards::default();
+        report(&mut all, 2, at("b", 500), Some(500), true);
+        for (term, epoch, counts) in [(2, 2, true), (3, 3, true), (4, 3, false), (3, 4, false)] {
+            let position = ShardPosition { term, epoch, ..at("b", 1000) };
+            assert_eq!(position.covers(&at("b", 501)), counts);
+            assert_eq!(missed(&all, &[(2, position)]).is_some(), counts);
+        }
     }
 
     #[test]

@@ -93,12 +93,12 @@ struct Position {
 }
 
 impl Position {
-    fn in_log(&self) -> ShardPosition {
+    fn in_log(&self, term: u64, epoch: u64) -> ShardPosition {
         let log = match self.put_backs_count {
             0 => self.cluster.clone(),
             count => format!("{}/{count}", self.cluster),
         };
-        ShardPosition { log: log.into(), index: Index::new(self.after) }
+        ShardPosition { log: log.into(), index: Index::new(self.after), term, epoch }
     }
 }
 
@@ -403,6 +403,7 @@ impl Bus {
                     let heard = others.into_iter().filter(|other| other.is_live && self.shards.belongs(other));
                     heard.for_each(|other| self.shards.reports.fill_in(other));
                     let cluster = shard.cluster.clone();
+                    let Shard { term, epoch, .. } = shard;
                     let noted = self.shards.reports.note(shard);
                     if noted == Noted::PutBack {
                         *position = Position { put_backs_count: position.put_backs_count + 1, ..Position::default() };
@@ -413,7 +414,7 @@ impl Bus {
                     if let Some(after) = after {
                         *position = Position { cluster, after, put_backs_count: position.put_backs_count };
                         let progress = Progress {
-                            position: position.in_log(),
+                            position: position.in_log(term, epoch),
                             quiet_after: quiet_after.map(Index::new),
                             missed_age: missed_age_ms.map(Duration::from_millis),
                         };

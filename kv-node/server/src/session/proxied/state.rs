@@ -6,7 +6,7 @@
 //! b                       bytes(request)...    those that restore the settings
 //! c  kind:u8  name        [epoch:u64]          a subscription; for a shard channel, with its slot's epoch
 //! e                       (slot:u64  epoch:u64)...   those of the watched keys, on a divided shard
-//! p  shard:u64            index:u64  log       a subscriber's position in the log of another shard
+//! p  shard:u64            index:u64  term:u64  epoch:u64  log   a subscriber's position in another shard
 //! s  SHA-1 in hex         the text of a script
 //! w                       unwritten until:u64 (0: written)  (space:u64  index:u64  op:u64  bytes(key))...
 //! request := bytes(word)...
@@ -117,7 +117,8 @@ impl Sent {
         }
         for (shard, position) in &now {
             if self.shard_positions.get(shard) != Some(position) {
-                let value = [&position.index.get().to_le_bytes()[..], position.log.as_bytes()].concat();
+                let numbers = [position.index.get(), position.term, position.epoch].map(u64::to_le_bytes);
+                let value = [numbers.as_flattened(), position.log.as_bytes()].concat();
                 Change::Put(&key_of_position(*shard), &value).encode(changes);
             }
         }
@@ -345,8 +346,10 @@ impl Stored {
             (SHARD_POSITION, shard) => {
                 let shard = u64::from_le_bytes(shard.try_into().map_err(|_| Malformed)?);
                 let index = Index::new(fields.number()?);
+                let term = fields.number()?;
+                let epoch = fields.number()?;
                 let log = str::from_utf8(fields.0).map_err(|_| Malformed)?.into();
-                self.shard_positions.insert(shard, ShardPosition { log, index });
+                self.shard_positions.insert(shard, ShardPosition { log, index, term, epoch });
             }
             (SCRIPT, _) => self.scripts.push(copy(value)),
             (WATCHES, []) if value.len() <= WATCHES_BYTES_MAX => {
@@ -434,6 +437,7 @@ async fn restore_subscriptions(
         return Err(Refusal::Close("its user may no longer have its subscriptions"));
     }
 
+    node.pubsub.await_reports(&shard_positions).await;
     *attachment.intake() = Intake::Paused;
     let resumed = node.pubsub.resume_subscriptions(&client.connection, all, position).await;
     client.subscriptions =

@@ -91,7 +91,7 @@ fn followers(world: &World) -> Vec<Arc<Node>> {
 /// Shard 2 tells these nodes that its messages go on after this entry.
 fn report(nodes: &[Arc<Node>], index: u64, missed_age: Option<Duration>) {
     for node in nodes {
-        let position = ShardPosition { log: "second".into(), index: Index::new(index) };
+        let position = ShardPosition { log: "second".into(), index: Index::new(index), term: 2, epoch: 1 };
         node.pubsub.note_progress_of_shard(2, Progress { position, quiet_after: Some(Index::new(index)), missed_age });
     }
 }
@@ -290,10 +290,14 @@ async fn only_subscribers_of_keyspace_channels_resume_after_a_gap_of_another_sha
     assert_eq!(plain.ask("PING").await, "(closed)");
     assert!(world.cluster.close_reasons.lock()[0].contains("messages of other shards"));
 
-    // Clients can publish on those channels too.
+    // Nor does a gap of its present leader close it.
     client.ask("").await;
-    publish(all, 21, "__keyspace@0__:key");
-    client.read_to("21").await;
+    report(all, 25, Some(Duration::ZERO));
+    assert_eq!(client.ask("PING").await, "+PONG");
+
+    // Clients can publish on those channels too.
+    publish(all, 26, "__keyspace@0__:key");
+    assert!(client.read_to("26").await.ends_with(" 26 "));
     report(&followers(&world), 30, Some(Duration::ZERO));
     *world.cluster.faults.lock() = vec![(Moment::NextInput, Fault::NewTerm)];
     assert_eq!(client.ask("PING").await, "(closed)");
