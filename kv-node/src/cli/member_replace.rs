@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use kv_node_resp::Frame;
 use kv_server::unstable::options::{join_address, split_address};
+use kv_server::unstable::ownership::Seat;
 use kv_server::unstable::status::NodeStatus;
 use thiserror::Error;
 
@@ -65,6 +66,8 @@ enum ReplaceError {
     NotJoined(u64),
     #[error("the replacement is not complete: keep the old machine, and run the command again")]
     Unfinished,
+    #[error("no member is at {old}, but the number of voters is even: check whether it is one of {members}")]
+    SpareVoter { old: String, members: String },
 }
 
 /// A shard or an unsharded cluster, as its leader sees it.
@@ -73,7 +76,7 @@ struct Group {
     cluster_id: Option<String>,
     /// Client addresses that lead to its leader, as a list for `--addr`.
     through: String,
-    /// In the order of their ids.
+    /// In the order of their ids, from before any change.
     members: Vec<Member>,
 }
 
@@ -117,6 +120,7 @@ fn replace(args: &ReplaceArgs) -> Result<(), ReplaceError> {
     groups.retain(|group| group.members.iter().any(is_concerned));
 
     let pairs = plan(&groups, args)?;
+    let has_found_old = pairs.iter().any(Option::is_some);
     for (group, pair) in groups.iter_mut().zip(pairs) {
         if let Some((old, new)) = pair
             && let Err(error) = group.swap(&old, &new, access)
@@ -132,6 +136,11 @@ fn replace(args: &ReplaceArgs) -> Result<(), ReplaceError> {
 
     if !is_complete {
         return Err(ReplaceError::Unfinished);
+    }
+    // After an interruption, a misspelled host must not pass for one that is gone.
+    if !has_found_old && let Some(group) = groups.iter().find(|group| group.has_spare_voter()) {
+        let members: Vec<&str> = group.members.iter().map(|member| &member.peer_addr[..]).collect();
+        return Err(ReplaceError::SpareVoter { old: args.old.to_string(), members: members.join(", ") });
     }
     print_line(format_args!("no member is at {} any more: stop its nodes now", args.old));
     Ok(())
@@ -237,6 +246,11 @@ impl Group {
         }
     }
 
+    /// Whether it has an even number of voters, as a run leaves it between its first two steps.
+    fn has_spare_voter(&self) -> bool {
+        self.members.iter().filter(|member| member.is_voter).count() % 2 == 0
+    }
+
     /// An error if the node with this id, address and cluster cannot take the place of `old`.
     fn check_successor(&self, old: &Member, id: u64, peer_addr: &str, cluster_id: Option<&str>) -> Result<(), String> {
         if cluster_id.is_some() && cluster_id != self.cluster_id.as_deref() {
@@ -247,10 +261,9 @@ impl Group {
             return Err(format!("the member at {} has the id {id}: the new node needs an unused one", same.peer_addr));
         }
 
-        // An interrupted run leaves one voter too many. Without that sign, the operator has
-        // probably named a machine that has long been a member, and the cluster would lose a copy.
-        let has_spare_voter = old.is_voter && self.members.iter().filter(|member| member.is_voter).count() % 2 == 0;
-        if same.is_voter && !has_spare_voter {
+        // Without a sign of an interrupted run, the operator has probably named a machine that has
+        // long been a member, and the cluster would lose a copy.
+        if same.is_voter && !(old.is_voter && self.has_spare_voter()) {
             return Err(format!(
                 "node {id} is a voter already. To do without node {0} anyway, run kv-node member remove {0}",
                 old.id
@@ -281,26 +294,28 @@ impl Group {
             }
         }
         print_line(format_args!("{prefix}node {id} is a {}", if old.is_voter { "voter" } else { "learner" }));
-        if self.members.iter().all(|member| member.id != *id) {
-            let addr = Some(new.addr.clone());
-            self.members.push(Member { id: *id, is_voter: old.is_voter, peer_addr: peer_addr.clone(), addr });
-            self.members.sort_by_key(|member| member.id);
-        }
 
         ask_the_leader(&self.through, access, &remove_request(old.id))?;
         print_line(format_args!("{prefix}node {} was removed", old.id));
-        self.members.retain(|member| member.id != old.id);
         Ok(())
     }
 
     fn update_roster(&self, access: &Access) -> Result<(), ReplaceError> {
         let Some(shard) = self.shard else { return Ok(()) };
+
+        // Catching up may have taken hours. The order would bring a removed shard back.
+        let members = Group::ask(self.shard, self.through.clone(), access)?.members;
+        let current: Vec<&str> = members.iter().filter_map(|member| member.addr.as_deref()).collect();
+        let mut fleet = Fleet::discover(addresses::choose(&current.join(","), access), access)?;
+        let roster = fleet.await_status(shard)?.ownership.and_then(|own| own.roster);
+        if !roster.is_some_and(|roster| roster.seats.get(&shard).is_some_and(Seat::is_held)) {
+            return Ok(());
+        }
+
         let number = shard.to_string();
         let mut order = vec!["ADD", &number];
-        order.extend(self.members.iter().map(|member| &member.peer_addr[..]).filter(|address| !address.is_empty()));
-
-        let current: Vec<&str> = self.members.iter().filter_map(|member| member.addr.as_deref()).collect();
-        Fleet::discover(addresses::choose(&current.join(","), access), access)?.order(shard, &order)?;
+        order.extend(members.iter().map(|member| &member.peer_addr[..]).filter(|address| !address.is_empty()));
+        fleet.order(shard, &order)?;
         Ok(())
     }
 }

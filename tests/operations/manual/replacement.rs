@@ -82,6 +82,8 @@ fn shards_and_a_proxy_outlive_all_their_first_addresses() {
     network.await_text(&tool("db2", 1, "member add 5=db3:7101"), "is a voter");
     network.await_text(&tool("db2", 2, "member add 6=db3:7102"), "is a voter");
     network.await_text(&tool("db3", 2, "member remove 4"), "was removed");
+    let refusal = network.try_run(&tool("db3", 1, "member replace 10.0.0.2 db3")).expect_err("its name is db2");
+    assert!(!refusal.contains("stop its nodes"), "{refusal}");
     network.await_text(&replace, "no member is at db2");
     network.await_text(&replace, "no member is at db2");
     expect_keys(network);
