@@ -29,6 +29,12 @@ impl Readiness {
     /// Why a new client would not be served now, if it would not.
     pub(crate) async fn problem(&self, proxy: &Proxy) -> Option<String> {
         let last = &mut *self.0.lock().await;
+        // The clients of a single shard can do without its port.
+        let shards = proxy.shards();
+        let lacks_port = |shard: &&u64| !proxy.ports.borrow().contains_key(shard);
+        if let Some(shard) = shards.iter().find(lacks_port).filter(|_| shards.len() > 1) {
+            return Some(format!("shard {shard} has no port: see the log of the proxy"));
+        }
 
         // One shard that is down must not take the clients of all others out of service.
         let leader = match &proxy.leaders.borrow().any {

@@ -109,6 +109,8 @@ def remove_shard(cluster, shard):
     if removal.returncode != 0:
         raise RuntimeError(f"shard {shard} was not removed: {removal.stderr}")
 
+    # A request that is under way when the last node stops has an unknown outcome, as in Redis.
+    time.sleep(CALM_SECONDS)
     for node in cluster.shards[shard]:
         process = cluster.processes.pop(node)
         process.terminate()

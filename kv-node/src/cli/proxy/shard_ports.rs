@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
 use super::listeners::{Accepted, accept_tcp};
-use crate::cli::serve::listen::bind_each;
+use crate::cli::serve::listen::{bind_each, is_not_here};
 
 /// The pause before the next attempt, if no port at all could be opened for a shard.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,9 +34,10 @@ pub(super) struct ShardPorts {
     looked_at: Instant,
 }
 
-/// One port number, on all hosts.
+/// One port number, on all hosts that the machine had when it was opened.
 struct OpenPort {
     number: u16,
+    hosts: Vec<IpAddr>,
     listeners: Vec<TcpListener>,
 }
 
@@ -98,13 +99,18 @@ impl ShardPorts {
 
     /// With the number 0, the system chooses a port that is free on the first host.
     fn bind_port(&self, number: u16) -> io::Result<OpenPort> {
-        let mut port = OpenPort { number, listeners: Vec::new() };
-        // A host that is left out would still be named to clients.
-        for host in &self.hosts {
-            port.listeners.extend(bind_each([SocketAddr::new(*host, port.number)])?);
+        let mut port = OpenPort { number, hosts: Vec::new(), listeners: Vec::new() };
+        for &host in &self.hosts {
+            match bind_each([SocketAddr::new(host, port.number)]) {
+                Ok(listeners) => port.listeners.extend(listeners),
+                // The socket unit listens on ::1 even if the machine has no IPv6.
+                Err(error) if is_not_here(&error) => continue,
+                Err(error) => return Err(error),
+            }
+            port.hosts.push(host);
             port.number = port.listeners[0].local_addr()?.port();
         }
-        Ok(port)
+        if port.hosts.is_empty() { Err(io::ErrorKind::AddrNotAvailable.into()) } else { Ok(port) }
     }
 
     /// Waits for the next client at any port, and follows the shards meanwhile. Cancel safe.
@@ -135,7 +141,10 @@ impl ShardPorts {
         // in `MOVED` and `CLUSTER NODES`, and others cannot read brackets.
         let loopback = local.is_none_or(|local| local.is_loopback()).then_some(Ipv4Addr::LOCALHOST.into());
         let mut candidates = loopback.into_iter().chain(local).chain(self.hosts.iter().copied());
-        let is_bound = |address: IpAddr| self.hosts.iter().any(|host| covers(*host, address));
+        let is_bound = |address: IpAddr| {
+            let is_among = |hosts: &[IpAddr]| hosts.iter().any(|host| covers(*host, address));
+            is_among(&self.hosts) && self.open.values().all(|port| is_among(&port.hosts))
+        };
         let found = candidates.find(|address| !address.is_unspecified() && is_bound(*address));
         found.unwrap_or(Ipv4Addr::LOCALHOST.into())
     }
@@ -169,5 +178,14 @@ mod tests {
             let named = ShardPorts::new(2, &own).unwrap().host_for(local.parse().ok());
             assert_eq!(named.to_string(), expected, "{local} at {hosts}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_host_that_the_machine_lacks_is_neither_needed_nor_named() {
+        let own = ["127.0.0.1:1", "192.0.2.1:1"].map(|address| address.parse::<SocketAddr>().unwrap());
+        let mut ports = ShardPorts::new(2, &own).unwrap();
+        let port = ports.bind_port(0).unwrap();
+        ports.open.insert(1, port);
+        assert_eq!(ports.host_for(Some(own[1].ip())), own[0].ip());
     }
 }

@@ -135,7 +135,7 @@ pub(crate) fn bind_each(addresses: impl IntoIterator<Item = SocketAddr>) -> io::
 }
 
 /// Whether the machine does not have the address, or does not support its address family.
-fn is_not_here(error: &io::Error) -> bool {
+pub(crate) fn is_not_here(error: &io::Error) -> bool {
     let no_such_kind = [libc::EAFNOSUPPORT, libc::EPROTONOSUPPORT, libc::ENODEV];
     error.kind() == io::ErrorKind::AddrNotAvailable
         || error.raw_os_error().is_some_and(|code| no_such_kind.contains(&code))
