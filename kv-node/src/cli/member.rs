@@ -76,8 +76,8 @@ enum MemberCommand {
         #[command(flatten)]
         access: Access,
     },
-    /// Replace the nodes of one machine with those of another, in all shards. Each new node catches
-    /// up before the old one is removed. If the command is interrupted, run it again.
+    /// Replace a machine's nodes with those of another, in all shards. Each new node catches up
+    /// before the old one is removed. If the command is interrupted, run it again.
     Replace(ReplaceArgs),
     /// Make these nodes the voters, and remove all others. Run the command before you start the new
     /// nodes and stop the removed ones. It is safe to repeat.
