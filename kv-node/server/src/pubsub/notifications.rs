@@ -98,10 +98,10 @@ fn channel(kind: &str, space: Space, parts: &[&[u8]]) -> Bytes {
     channel.into()
 }
 
-/// Whether a channel begins like those of the notifications. A pattern that does matches no others,
-/// as with `__key*__:*`.
+/// Whether a channel or a pattern begins like those of the notifications, as `__key*__:*` does.
 pub(super) fn has_own_prefix(name: &[u8]) -> bool {
-    name.starts_with(b"__key") || name.starts_with(b"__subkey")
+    let rest = name.strip_prefix(b"__key").or_else(|| name.strip_prefix(b"__subkey")).unwrap_or_default();
+    ["space", "event", "*"].iter().any(|kind| rest.starts_with(kind.as_bytes()))
 }
 
 fn class_of(name: &str) -> u8 {

@@ -282,7 +282,7 @@ async fn only_subscribers_of_keyspace_channels_resume_after_a_gap_of_another_sha
     report(all, 10, None);
     client.ask("HELLO 3; PSUBSCRIBE __key*__:*").await;
     let mut plain = world.proxied();
-    plain.ask("HELLO 3; PSUBSCRIBE __keyevent@0__:del __k*").await;
+    plain.ask("HELLO 3; PSUBSCRIBE __keyevent@0__:del __keyboard*").await;
 
     report(&followers(&world), 20, Some(Duration::ZERO));
     *world.cluster.faults.lock() = vec![(Moment::NextInput, Fault::NewTerm)];
