@@ -14,8 +14,8 @@ pub struct Status {
     pub term: u64,
     /// Whether the node is the leader of that term.
     pub leads: bool,
-    /// The identity of its Raft cluster; empty until that is bootstrapped, and for a shard without a
-    /// seat.
+    /// The identity of its Raft cluster; empty until that is bootstrapped, and for a shard without
+    /// a seat.
     pub cluster: String,
     /// Why that cluster cannot be served through a proxy; empty if it can.
     pub refusal: String,
