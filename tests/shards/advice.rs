@@ -20,7 +20,7 @@ const SOURCES: [&str; 6] = [
 
 /// The command that a text advises, with the arguments that it gives.
 #[track_caller]
-pub(super) fn advised(command: &str, text: &str) -> String {
+pub(crate) fn advised(command: &str, text: &str) -> String {
     let found = text.split_once(&format!("kv-node {command}")).or_else(|| text.split_once(&format!(" {command} --")));
     let (before, _) = found.unwrap_or_else(|| panic!("{command} is not advised in: {text}"));
     let (_, rest) =
@@ -81,7 +81,7 @@ fn some_test_follows_each_advice() {
 
     // These are advised only in the middle of an upgrade, whose tests run them.
     let of_upgrades = ["status", "upgrade"];
-    let tests = code_in(&root.join("tests/shards"));
+    let tests = ["tests/shards", "tests/operations/manual"].map(|folder| code_in(&root.join(folder))).concat();
     commands
         .retain(|command| !of_upgrades.contains(&&command[..]) && !tests.contains(&format!("advised(\"{command}\"")));
     assert!(commands.is_empty(), "no test follows the advice to run {commands:?}");

@@ -1,7 +1,7 @@
 //! Sharded clusters of real processes.
 
 mod admission;
-mod advice;
+pub(crate) mod advice;
 mod answers;
 mod archives;
 mod backups;

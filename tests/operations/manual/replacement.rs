@@ -5,6 +5,7 @@
 use super::network::{Network, REDIS_CLI, commands_under};
 use super::pages::Page;
 use crate::cluster::{eventually, require};
+use crate::shards::advice::advised;
 
 /// The application's keys are on both shards, each with its own name as its value.
 const KEYS: [&str; 2] = ["{a}", "{b}"];
@@ -101,8 +102,9 @@ fn shards_and_a_proxy_outlive_all_their_first_addresses() {
     network.run("ssh db6 systemctl restart kv-node-proxy");
     expect_keys(network);
 
-    network.await_text(&tool("db3", 1, "shard remove 2"), "kv-node init --remove-shard 2");
-    let printed = network.run("kv-node init --remove-shard 2");
+    let removed = network.await_text(&tool("db3", 1, "shard remove 2"), "kv-node init --remove-shard 2");
+    let (_, advice) = removed.split_once("run: ").expect("it advises a command");
+    let printed = network.run(&format!("kv-node {}", advised("init", advice)));
     run_steps(network, &printed, &["Once kv-node shard remove", "With kv-node installed"]);
     network.run("! grep -rE ':7[01]02|kv-node@2' kv-setup/kv-node-* kv-setup/proxy /run/home/db3/etc/kv");
     expect_keys(network);
