@@ -5,6 +5,7 @@
 
 use std::ops::{Add, Mul, Range, Sub};
 
+use half::{bf16, f16};
 use prefetch_index::prefetch_index;
 
 const LANES_COUNT: usize = 16;
@@ -179,8 +180,8 @@ impl Shape {
         (bytes.len() == self.bytes()).then(|| match self.element {
             Element::Float64 => Vector::Double(all(bytes, f64::from_le_bytes)),
             Element::Float32 => Vector::Single(all(bytes, f32::from_le_bytes)),
-            Element::Float16 => Vector::Single(all(bytes, |number| widen(u16::from_le_bytes(number)))),
-            Element::BFloat16 => Vector::Single(all(bytes, |[low, high]| f32::from_le_bytes([0, 0, low, high]))),
+            Element::Float16 => Vector::Single(all(bytes, |number| f16::from_le_bytes(number).into())),
+            Element::BFloat16 => Vector::Single(all(bytes, |number| bf16::from_le_bytes(number).into())),
             Element::Int8 => Vector::Single(all(bytes, |[byte]| byte.cast_signed().into())),
             Element::UInt8 => Vector::Single(all(bytes, |[byte]| byte.into())),
         })
@@ -220,31 +221,11 @@ fn sum<T: Float>(a: &[T], b: &[T], term: impl Fn(T, T) -> T) -> f64 {
     lanes.into_iter().chain(rest).map(Into::into).sum()
 }
 
-/// Converts a number of IEEE 754's half precision.
-fn widen(bits: u16) -> f32 {
-    const EXPONENT: u16 = 0x7c00;
-    /// 2 to the power of the difference between the biases of the two exponents.
-    const RESCALE: f32 = f32::from_bits((127 + 112) << 23);
-    let shifted = u32::from(bits & 0x7fff) << 13;
-    let magnitude = match bits & EXPONENT {
-        EXPONENT => f32::from_bits(shifted | f32::INFINITY.to_bits()),
-        _ => f32::from_bits(shifted) * RESCALE,
-    };
-    if bits >> 15 == 0 { magnitude } else { -magnitude }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    #[test]
-    fn half_precision_is_widened_exactly() {
-        let bits = [0x3c00, 0xc000, 0x7bff, 0x0001, 0x3555, 0xfc00];
-        assert_eq!(bits.map(widen), [1.0, -2.0, 65504.0, 1.0 / 16_777_216.0, 1365.0 / 4096.0, f32::NEG_INFINITY]);
-        assert!(widen(0x7e00).is_nan());
-    }
 
     proptest! {
         /// Small integers have exact sums in any order.

@@ -1,32 +1,22 @@
 //! The floating-point numbers of 16 bits in which Redis can keep an array.
 
+use half::{bf16, f16};
+
 const SIGN: u16 = 1 << 15;
 /// So many significant digits identify any of these numbers.
 const DIGITS_COUNT_MAX: usize = 5;
 
 /// A format with a sign, an exponent and a fraction, as in IEEE 754.
 #[derive(Clone, Copy)]
-pub(super) struct Half {
-    fraction_bits: i32,
-}
+pub(super) struct Half(fn(u16) -> f64);
 
 impl Half {
-    pub(super) const FLOAT16: Half = Half { fraction_bits: 10 };
-    pub(super) const BFLOAT16: Half = Half { fraction_bits: 7 };
+    pub(super) const FLOAT16: Half = Half(|bits| f16::from_bits(bits).into());
+    pub(super) const BFLOAT16: Half = Half(|bits| bf16::from_bits(bits).into());
 
     /// The exact value, or NaN if it is not finite.
     pub(super) fn value(self, bits: u16) -> f64 {
-        let exponent_max = (SIGN - 1) >> self.fraction_bits;
-        let exponent = (bits & !SIGN) >> self.fraction_bits;
-        if exponent == exponent_max {
-            return f64::NAN;
-        }
-
-        let implicit_one = u16::from(exponent > 0) << self.fraction_bits;
-        let significand = implicit_one | bits & ((1 << self.fraction_bits) - 1);
-        let scale = i32::from(exponent.max(1)) - i32::from(exponent_max / 2) - self.fraction_bits;
-        let magnitude = f64::from(significand) * 2f64.powi(scale);
-        if bits & SIGN == 0 { magnitude } else { -magnitude }
+        Some(self.0(bits)).filter(|value| value.is_finite()).unwrap_or(f64::NAN)
     }
 
     /// What Redis shows for a number in an array of this type, if the type holds it exactly.
