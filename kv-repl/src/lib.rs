@@ -37,6 +37,7 @@ mod store;
 mod system;
 #[cfg(feature = "testing")]
 pub mod testing;
+#[cfg(any(feature = "tls", feature = "unstable"))]
 mod text;
 mod topics;
 pub mod transport;

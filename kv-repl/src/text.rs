@@ -3,12 +3,13 @@
 //! | file | result |
 //! |---|---|
 //! | UTF-8, with or without a byte order mark (BOM) | UTF-8 without it |
-//! | UTF-16 LE or BE with a BOM, or without one if all characters are in Latin-1 | UTF-8 |
+//! | UTF-16 LE or BE with a BOM | UTF-8 |
 //! | CRLF or CR line endings | LF |
 //! | a BOM at the start of a later line, where files were concatenated | removed |
-//! | NUL bytes otherwise, as in binary files, UTF-32 and mixed encodings | an error |
+//! | NUL bytes otherwise, as in binary files, UTF-16 without a BOM, and UTF-32 | an error |
 //! | any other bytes, such as Windows-1252 | unchanged from [`decode`], an error from [`decode_utf8`] |
 
+use encoding_rs::UTF_8;
 use thiserror::Error;
 
 const BOM: char = '\u{feff}';
@@ -24,7 +25,7 @@ const BOM: char = '\u{feff}';
 #[non_exhaustive]
 pub enum TextError {
     /// The file has a NUL character.
-    #[error("line {line} has a NUL byte, so the file is binary or in an unsupported encoding; save it as UTF-8")]
+    #[error("line {line} has a NUL byte, so the file is binary, or UTF-16 without a byte order mark; save it as UTF-8")]
     Nul {
         /// The first line with one, counted from 1.
         line: usize,
@@ -51,14 +52,11 @@ pub enum TextError {
 ///
 /// The file has NUL bytes and is not valid UTF-16.
 pub fn decode(file: &[u8]) -> Result<Vec<u8>, TextError> {
-    let utf16 = match file {
-        [0xff, 0xfe, ..] => Some(from_utf16(file, u16::from_le_bytes)?),
-        [0xfe, 0xff, ..] => Some(from_utf16(file, u16::from_be_bytes)?),
-        _ => [u16::from_le_bytes, u16::from_be_bytes].into_iter().find_map(|unit| from_latin1_in_utf16(file, unit)),
-    };
-    let text = match utf16.as_deref().or_else(|| str::from_utf8(file).ok()) {
-        Some(text) => normalize(text).into_bytes(),
-        None => file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file).to_vec(),
+    // A BOM overrides the encoding.
+    let text = match UTF_8.decode(file) {
+        (text, _, false) => normalize(&text).into_bytes(),
+        (_, encoding, true) if encoding == UTF_8 => file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file).to_vec(),
+        _ => return Err(TextError::InvalidUtf16),
     };
     match text.iter().position(|byte| *byte == 0) {
         Some(position) => Err(TextError::Nul { line: line_of(&text, position) }),
@@ -81,17 +79,6 @@ pub fn decode_utf8(file: &[u8]) -> Result<String, TextError> {
         .map_err(|error| TextError::NotUtf8 { line: line_of(error.as_bytes(), error.utf8_error().valid_up_to()) })
 }
 
-fn from_utf16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, []) = file.as_chunks() else { return Err(TextError::InvalidUtf16) };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().map_err(|_| TextError::InvalidUtf16)
-}
-
-/// Almost any bytes are valid UTF-16. So without a BOM, every second byte must be NUL.
-fn from_latin1_in_utf16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = file.as_chunks() else { return None };
-    pairs.iter().map(|pair| u8::try_from(unit(*pair)).ok().map(char::from)).collect()
-}
-
 fn normalize(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     text.split_inclusive('\n').map(|line| line.trim_start_matches(BOM)).collect()
@@ -111,13 +98,14 @@ mod tests {
 
     #[test]
     fn every_encoding_and_line_ending_gives_the_same_text() {
-        for (clean, boms) in [("s\u{e9}cret\nold\n", &["", "\u{feff}"][..]), ("\u{43f}\u{1f511}\n", &["\u{feff}"])] {
-            for (bom, ending) in boms.iter().flat_map(|bom| ["\n", "\r\n", "\r"].map(|ending| (bom, ending))) {
-                let text = format!("{bom}{}", clean.replace('\n', ending));
-                for file in [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()] {
-                    assert_eq!(decode_utf8(&file).as_deref(), Ok(clean), "{}", file.escape_ascii());
-                    assert_eq!(decode_utf8(&file.repeat(2)), Ok(clean.repeat(2)), "{}", file.escape_ascii());
-                }
+        let clean = "s\u{e9}cret\n\u{43f}\u{1f511}\n";
+        for ending in ["\n", "\r\n", "\r"] {
+            let text = clean.replace('\n', ending);
+            let marked = format!("{BOM}{text}");
+            for file in [utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes), marked.into(), text.into()]
+            {
+                assert_eq!(decode_utf8(&file).as_deref(), Ok(clean), "{}", file.escape_ascii());
+                assert_eq!(decode_utf8(&file.repeat(2)), Ok(clean.repeat(2)), "{}", file.escape_ascii());
             }
         }
         assert_eq!(decode(b""), Ok(Vec::new()));
@@ -129,10 +117,10 @@ mod tests {
             (&b"\0"[..], TextError::Nul { line: 1 }),
             (b"\0\0", TextError::Nul { line: 1 }),
             (b"sec\0\0\0", TextError::Nul { line: 1 }),
-            // UTF-16 appended to UTF-8, UTF-32, and Cyrillic in UTF-16 without a BOM.
+            // UTF-16 appended to UTF-8, UTF-32, and UTF-16 without a BOM.
             (b"old\nn\0e\0w\0\n\0", TextError::Nul { line: 2 }),
             (b"\xff\xfe\0\0a\0\0\0", TextError::Nul { line: 1 }),
-            (b"\x3f\x04\x30\x04 \0", TextError::Nul { line: 1 }),
+            (b"o\0k\0", TextError::Nul { line: 1 }),
             (b"\xff\xfea\0b", TextError::InvalidUtf16),
             (b"\xff\xfe\0\xd8a\0", TextError::InvalidUtf16),
         ] {

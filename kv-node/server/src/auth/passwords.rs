@@ -163,7 +163,7 @@ mod tests {
             b"\xef\xbb\xbfsecret\r\n",
             b"\xef\xbb\xbf\r\nsecret\r\n",
             b"\xff\xfes\0e\0c\0r\0e\0t\0\r\0\n\0",
-            b"\0s\0e\0c\0r\0e\0t\0\n",
+            b"\xfe\xff\0s\0e\0c\0r\0e\0t\0\n",
             b" \nsecret\n\t\n\xc2\xa0\n\xe2\x80\x8b\n",
             b"secret\r\n\xa0\r\n\x1a",
         ] {
@@ -171,6 +171,7 @@ mod tests {
             assert_eq!((passwords, warnings), (vec![b"secret".to_vec()], vec![]), "{}", file.escape_ascii());
         }
         assert_eq!(PasswordFile::parse(b"\xef\xbb\xbf \n").err(), Some(PasswordError::Missing));
+        assert_eq!(PasswordFile::parse(b"\0n\0o\0 \0B\0O\0M").err(), Some(TextError::Nul { line: 1 }.into()));
         assert_eq!(PasswordFile::parse(b"secret\n\0\n").err(), Some(TextError::Nul { line: 2 }.into()));
     }
 

@@ -211,16 +211,14 @@ mod tests {
     fn a_file_means_the_same_however_it_is_saved() {
         let expected = [("dir", "/data"), ("id", "1"), ("join", "true"), ("peers", "1=a:1,2=b:1")];
         let expected: Values = expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let utf_16 = |first: char, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            std::iter::once(first).chain(PLAIN.chars()).flat_map(|c| bytes(c as u16)).collect()
+        let utf_16 = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            std::iter::once('\u{feff}').chain(PLAIN.chars()).flat_map(|c| bytes(c as u16)).collect()
         };
         let files = [
             PLAIN.as_bytes().to_vec(),
             format!("\u{feff}{PLAIN}").into_bytes(),
-            utf_16('\u{feff}', u16::to_le_bytes),
-            utf_16('\u{feff}', u16::to_be_bytes),
-            utf_16('\n', u16::to_le_bytes),
-            utf_16('\n', u16::to_be_bytes),
+            utf_16(u16::to_le_bytes),
+            utf_16(u16::to_be_bytes),
             PLAIN.replace('\n', "\r\n").into_bytes(),
             PLAIN.replace('\n', "\r").into_bytes(),
             PLAIN.replace(" = ", "\t=\t").into_bytes(),

@@ -255,7 +255,9 @@ mod tests {
             format!("\n \n  {}", clean.replace('\n', " \t\n\n  ")),
             clean.trim_end().to_owned(),
         ];
-        let utf16 = |text: &String, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+        let utf16 = |text: &String, bytes: fn(u16) -> [u8; 2]| {
+            format!("\u{feff}{text}").encode_utf16().flat_map(bytes).collect()
+        };
         let encode = |text| [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()];
         texts.into_iter().flat_map(encode).collect()
     }
