@@ -61,6 +61,7 @@ use tokio_util::sync::CancellationToken;
 use self::bookmark::SharedValues;
 use self::budget::Budget;
 use self::discovery::{Leaders, Leadership};
+pub use self::metrics::Cause;
 use self::metrics::Metrics;
 use self::readiness::Readiness;
 use self::relay::{Openings, Relay};
@@ -124,6 +125,15 @@ pub struct Arrival {
     pub waited_max: Duration,
 }
 
+/// The proxy has closed a connection that it could not keep open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Closing {
+    /// The label under which it is counted.
+    pub cause: Cause,
+    /// The explanation in the log. That of a node is passed on unchanged.
+    pub reason: String,
+}
+
 /// The port of each shard for which the proxy listens.
 type ShardPorts = BTreeMap<u64, u16>;
 
@@ -173,18 +183,22 @@ impl Proxy {
         })
     }
 
-    /// Serves one client until its connection ends.
-    pub fn serve(self: Arc<Proxy>, mut client: Box<dyn Stream>, arrival: Arrival) -> BoxFuture<'static, ()> {
+    /// Serves one client until its connection ends. Returns why, if the proxy has closed it.
+    pub fn serve(
+        self: Arc<Proxy>,
+        mut client: Box<dyn Stream>,
+        arrival: Arrival,
+    ) -> BoxFuture<'static, Option<Closing>> {
         Box::pin(async move {
             let Ok(_place) = self.clients.try_acquire() else {
                 self.metrics.refused_clients.fetch_add(1, Relaxed);
                 // The buffer of a new socket has room for it. The client may be gone; ignore the
                 // error.
                 let _ = client.write_all(b"-ERR max number of clients reached\r\n").await;
-                return;
+                return None;
             };
             let _open = self.metrics.count_client();
-            Relay::new(&self, client, &arrival).run(&arrival.address).await;
+            Relay::new(&self, client, &arrival).run(&arrival.address).await
         })
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Why the proxy has closed the connection of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub enum Cause {
     /// No leader has served it in time.
     NoLeader,
     /// Its link broke while its token did not allow resuming.

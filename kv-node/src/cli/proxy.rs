@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::FutureExt;
-use kv_node_proxy::{Options, Proxy};
+use kv_node_proxy::{Closing, Options, Proxy};
 use kv_node_util::blocking::SpareThreads;
 use kv_server::unstable::options::split_address;
 use listenfd::ListenFd;
@@ -189,7 +189,7 @@ async fn accept_clients(
     listeners: &Listeners,
     mut shard_ports: Option<&mut ShardPorts>,
     proxy: &Arc<Proxy>,
-    relays: &mut JoinSet<()>,
+    relays: &mut JoinSet<Option<Closing>>,
 ) -> io::Result<()> {
     let mut has_failed = false;
     loop {

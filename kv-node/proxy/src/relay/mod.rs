@@ -41,7 +41,7 @@ use crate::downstream::Downstream;
 use crate::frame::{ClientHello, Malformed, ToProxy};
 use crate::link::LinkError;
 use crate::metrics::Cause;
-use crate::{Arrival, Proxy, Stream};
+use crate::{Arrival, Closing, Proxy, Stream};
 
 /// The pause before another attach doubles from the first to the second of these.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -147,18 +147,19 @@ impl<'a> Relay<'a> {
         }
     }
 
-    pub(crate) async fn run(mut self, address: &str) {
-        match self.serve().await {
-            End::Ordinary => {}
+    pub(crate) async fn run(mut self, address: &str) -> Option<Closing> {
+        let closing = match self.serve().await {
+            End::Ordinary => None,
             End::Rejected(reply) => {
                 self.proxy.metrics.refused_clients.fetch_add(1, Relaxed);
                 self.client.put_error(&reply);
+                None
             }
             End::Failed(cause, reason) => {
                 warn!(client = address, cause = cause.name(), reason, "closed the connection of a client");
                 self.proxy.metrics.count_closed(cause);
                 if cause == Cause::SlowClient {
-                    return;
+                    return Some(Closing { cause, reason });
                 }
 
                 // No node has got its requests, so an error cannot be mistaken for an outcome.
@@ -166,11 +167,13 @@ impl<'a> Relay<'a> {
                     let code = if cause == Cause::NoLeader { "CLUSTERDOWN" } else { "ERR" };
                     self.client.put_error(&format!("{code} kv-node proxy: {reason}"));
                 }
+                Some(Closing { cause, reason })
             }
-        }
+        };
 
         // The client may be gone; ignore the error.
         let _ = self.client.close().await;
+        closing
     }
 
     async fn serve(&mut self) -> End {
