@@ -25,6 +25,7 @@ use super::allowances::{Allowance, Grants};
 use super::connections::NODE_IDS;
 use super::proxy_ports::ProxyPorts;
 use super::shard_positions::Intake;
+use super::uncertainty::Uncertainty;
 use crate::backend::Backend;
 
 /// The most scripts, and their most bytes, that a proxy keeps for one client. Then it forgets the
@@ -90,7 +91,7 @@ pub(crate) enum Ending {
     /// The proxy is to resume it, here or elsewhere.
     Move,
     /// It cannot be resumed safely, for this reason.
-    Unsure(&'static str),
+    Unsure(Uncertainty),
 }
 
 /// What the next leader must know of a request that waits.

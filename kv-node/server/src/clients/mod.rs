@@ -27,4 +27,5 @@ pub(crate) mod signal;
 pub(crate) mod threads;
 pub(crate) mod tickets;
 pub(crate) mod transaction;
+pub(crate) mod uncertainty;
 pub(crate) mod watched;

@@ -77,6 +77,10 @@ pub mod clients {
     pub mod threads {
         pub use crate::clients::threads::blocking_threads_max;
     }
+
+    pub mod uncertainty {
+        pub use crate::clients::uncertainty::Uncertainty;
+    }
 }
 
 pub mod command {

@@ -14,6 +14,7 @@ use super::replay::Known;
 use super::{Batch, Next, Record, Step, Wait};
 use crate::clients::crowd::takes_turns;
 use crate::clients::headroom::OUT_OF_MEMORY;
+use crate::clients::uncertainty::Uncertainty;
 use crate::command::common::CommonChange;
 use crate::command::{self, SessionAction, Subscribed};
 use crate::jobs::REPLIES_BYTES_MAX;
@@ -149,7 +150,7 @@ impl Batch<'_> {
         let position = self.records.len();
         let known = self.recall(client, request);
         if matches!(known, Known::Foreign) {
-            return self.close_unsure(position, "a request is not the one that was executed under its number");
+            return self.close_unsure(position, Uncertainty::OtherRequest);
         }
         self.records.push(Record::new(Reply::unasked(Frame::Null, client.protocol), client.database));
         let record = &mut self.records[position];

@@ -25,6 +25,7 @@ use super::label::{self, Label};
 use super::writes::reply_to;
 use super::{Batch, Record, Step};
 use crate::clients::attachment::{Attachment, Ending};
+use crate::clients::uncertainty::Uncertainty;
 use crate::command::proxied::Choices;
 use crate::command::{self, SessionAction};
 use crate::node::Node;
@@ -193,12 +194,12 @@ impl Replay {
         records: &[Record],
         requests: &[OwnedRequest],
         has_action: bool,
-    ) -> Option<&'static str> {
+    ) -> Option<Uncertainty> {
         let (record, earlier) = records.split_last().filter(|_| self.has_replies())?;
         // The results of all steps before an executed request are kept, so this had none then.
         let may_write = requests[earlier.len()].get().command.is_some_and(|command| command.may_write());
         if record.step.is_some() || has_action && may_write {
-            return Some("a request that was refused before a write is accepted now");
+            return Some(Uncertainty::AcceptedNow);
         }
         match &record.reply.frame {
             Frame::Error(_) => {}
@@ -216,7 +217,7 @@ impl Replay {
             && end.is_none_or(|position| self.replies.contains_key(&self.number(position)));
         let have_rules_changed =
             client.rules.version > self.floor && command::is_refused(client, requests[earlier.len()].get());
-        (may_have_run || have_rules_changed).then_some("a request before an executed write is refused now")
+        (may_have_run || have_rules_changed).then_some(Uncertainty::RefusedNow)
     }
 }
 
@@ -233,7 +234,7 @@ impl Batch<'_> {
     }
 
     /// Closes the connection before the request at `position`, because its reply is not certain.
-    pub(super) fn close_unsure<T>(&mut self, position: usize, reason: &'static str) -> Option<T> {
+    pub(super) fn close_unsure<T>(&mut self, position: usize, reason: Uncertainty) -> Option<T> {
         if let Some(replay) = &self.replay {
             replay.attachment.end_with(Ending::Unsure(reason));
         }
@@ -278,7 +279,7 @@ impl Batch<'_> {
                 drop(action);
                 let request = self.requests[position].get();
                 let Some(reply) = reply_of(*recalled, record, request, &client.node) else {
-                    return self.close_unsure(position, "a write was executed, but this node cannot make its reply");
+                    return self.close_unsure(position, Uncertainty::OtherOp);
                 };
                 if is_pop(request) && request.command.is_some_and(|command| command.group != Group::Stream) {
                     let connection = &client.connection;

@@ -32,6 +32,7 @@ use crate::access::protection::{Admission, REFUSAL};
 use crate::clients::allowances::Allowance;
 use crate::clients::attachment::{Attachment, Wait};
 use crate::clients::connections::{Connection, Listed};
+use crate::clients::uncertainty::Uncertainty;
 use crate::jobs::trace::JobTrace;
 use crate::jobs::wire;
 use crate::node::Node;
@@ -227,7 +228,7 @@ async fn unanswered_replies(
     let notes = match node.replication.notes_after(attachment.id, token.floor).await {
         Ok(notes) => notes,
         Err(_) if planted::is(Mistake::MissingOutcomesPassForNone) => Vec::new(),
-        Err(error) => return Err(Refusal::of_recall(error, "no node can tell which of its writes were executed")),
+        Err(error) => return Err(Refusal::of_recall(error, Uncertainty::OutcomesMissing)),
     };
 
     let mut replies = BTreeMap::new();
@@ -253,7 +254,7 @@ async fn unanswered_replies(
 
 fn reply_in_receipt(reply: Bytes) -> Result<Frame, Refusal> {
     if reply.is_empty() {
-        return Err(Refusal::Close("one of its writes was executed, but the reply was too large to be kept"));
+        return Err(Refusal::Close(Uncertainty::ReplyTooLarge.reason()));
     }
     let mut reply = Frame::Encoded(reply);
     JobTrace::split_off(&mut reply);

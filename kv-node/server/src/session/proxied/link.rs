@@ -434,7 +434,7 @@ impl Link {
     pub(in crate::session) fn last_frame(&self) -> Option<Reply> {
         let reason = match self.attachment.ending() {
             Some(Ending::Move) => return None,
-            Some(Ending::Unsure(reason)) => reason,
+            Some(Ending::Unsure(uncertainty)) => uncertainty.reason(),
             None => "",
         };
         Some(encoded(&ToProxy::Close(reason)))

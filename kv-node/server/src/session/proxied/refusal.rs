@@ -4,6 +4,7 @@ use std::io;
 
 use kv_node_proxy::frame::Malformed;
 
+use crate::clients::uncertainty::Uncertainty;
 use crate::replication::recall::RecallError;
 
 pub(super) enum Refusal {
@@ -14,10 +15,9 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
-    /// `reason` says what is missing.
-    pub(super) fn of_recall(error: RecallError, reason: &'static str) -> Refusal {
+    pub(super) fn of_recall(error: RecallError, missing: Uncertainty) -> Refusal {
         match error {
-            RecallError::Missing => Refusal::Close(reason),
+            RecallError::Missing => Refusal::Close(missing.reason()),
             RecallError::Unanswered => Refusal::Move,
         }
     }

@@ -29,6 +29,7 @@ use super::refusal::Refusal;
 use super::token::count;
 use crate::clients::attachment::{Attachment, SCRIPTS_BYTES_MAX, SCRIPTS_COUNT_MAX};
 use crate::clients::shard_positions::{Intake, ShardPosition, ShardPositions};
+use crate::clients::uncertainty::Uncertainty;
 use crate::clients::watched::{Tracked, Watched, Watches};
 use crate::command::{self, Action, catalog};
 use crate::node::client::{Client, Replies};
@@ -440,8 +441,7 @@ async fn restore_subscriptions(
     node.pubsub.await_reports(&shard_positions).await;
     *attachment.intake() = Intake::Paused;
     let resumed = node.pubsub.resume_subscriptions(&client.connection, all, position).await;
-    client.subscriptions =
-        resumed.map_err(|error| Refusal::of_recall(error, "no node has all messages that it has missed"))?;
+    client.subscriptions = resumed.map_err(|error| Refusal::of_recall(error, Uncertainty::MessagesMissing))?;
     if !node.pubsub.resume_other_shards(&client.connection, attachment, all, shard_positions) {
         return Err(Refusal::Close("it may have missed messages of other shards"));
     }
