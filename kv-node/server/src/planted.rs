@@ -40,6 +40,8 @@ pub enum Mistake {
     OutcomesReplacedByRequest,
     /// A client resumes although no node has all its outcomes.
     MissingOutcomesPassForNone,
+    /// A leader that lacks outcomes or messages closes the client, although another node has them.
+    ClosedWithoutRecall,
     /// An op that has met other permissions counts as executed.
     OtherRulesTakenForOutcome,
     /// A request that has an outcome is checked again.

@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use super::Replication;
 use crate::backend::CallRefused;
 use crate::calls;
+use crate::planted::{self, Mistake};
 
 /// Most recalls that a node makes or answers at a time. Thousands of clients may resume at once,
 /// and an answer may be large.
@@ -46,6 +47,10 @@ pub(crate) enum RecallError {
 impl Replication {
     /// Sends a call to all other members, and returns the body of the first complete answer.
     pub(crate) async fn recall(&self, call: Bytes) -> Result<Bytes, RecallError> {
+        if planted::is(Mistake::ClosedWithoutRecall) {
+            return Err(RecallError::Missing);
+        }
+
         let _permit = self.recall_permits.acquire().await.expect("it is never closed");
         let ask = |id| timeout(CALL_TIME_MAX, self.backend.call_node(id, call.clone()));
         let mut answers: FuturesUnordered<_> = self.backend.status().peers.iter().map(|peer| ask(peer.id)).collect();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
+use crate::closings::{self, ClosedClient};
 use crate::history::{Connection, Operation, Subscription};
 use crate::network::within;
 use crate::requests::{Command, Form, Key, Outcome, Request};
@@ -27,7 +28,7 @@ pub(crate) async fn run(scene: Arc<Scene>, number: usize) {
         let route = if number.is_multiple_of(2) { Route::Proxy } else { Route::any_node() };
         let mut client = Client::connect(&scene, &format!("client {number}"), route).await;
         if client.work().await.is_err() {
-            client.lose_connection();
+            client.lose_connection().await;
         }
         sleep(within(PAUSE_MAX)).await;
     }
@@ -43,6 +44,7 @@ pub(crate) struct Client {
     has_resp3: bool,
     accepts_stale: bool,
     is_watching: bool,
+    has_request_under_way: bool,
     /// Whether a write has got `UNKNOWN`, and no read or write has been answered since.
     is_unsettled: bool,
     subscription: Option<usize>,
@@ -68,6 +70,7 @@ impl Client {
             has_resp3: false,
             accepts_stale: false,
             is_watching: false,
+            has_request_under_way: false,
             is_unsettled: false,
             subscription: None,
             cache: None,
@@ -272,8 +275,7 @@ impl Client {
         // These requests work without a quorum, and then promise less. Unlike reads and writes,
         // they also do not wait until an unknown write is settled.
         let command = operation.request.commands[0];
-        let needs_no_quorum = operation.outcome == Outcome::Denied
-            || matches!(command, Command::Subscribe(_) | Command::Unsubscribe(_) | Command::Watch { .. });
+        let needs_no_quorum = operation.outcome == Outcome::Denied || command.needs_no_quorum();
         let is_exact = !self.is_unsettled && self.has_had_quorum_since(operation.sent_at);
         if operation.outcome == Outcome::Unknown {
             self.is_unsettled = true;
@@ -309,9 +311,11 @@ impl Client {
 
     async fn next_reply(&mut self) -> Result<Value, Closed> {
         let patience = if self.route == Route::Proxy { Duration::MAX } else { DIRECT_TIMEOUT };
+        self.has_request_under_way = true;
         loop {
             let value = timeout(patience, self.socket.next()).await.map_err(|_| Closed)??;
             if let Some(reply) = self.take_message(value) {
+                self.has_request_under_way = false;
                 return Ok(reply);
             }
         }
@@ -355,11 +359,12 @@ impl Client {
         Ok(())
     }
 
-    fn lose_connection(&self) {
+    async fn lose_connection(self) {
         debug!(client = self.name, "has lost its connection");
         if self.route == Route::Proxy {
-            let unanswered_since = self.with_operations(|operations| operations.last().map(|last| last.sent_at));
-            self.scene.excuse_closing(&self.name, unanswered_since.unwrap_or_default());
+            let Client { scene, connection, has_request_under_way, socket, .. } = self;
+            let closed = ClosedClient { connection, has_request_under_way, closing: socket.into_closing().await };
+            scene.count(closings::check(&scene, &closed));
         }
     }
 }

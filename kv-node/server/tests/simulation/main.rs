@@ -18,6 +18,7 @@
 #![cfg(target_os = "linux")]
 
 mod clients;
+mod closings;
 mod deposed;
 mod dormancy;
 mod facts;
@@ -57,7 +58,7 @@ const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- -
 const SEEDS_COUNT: u64 = 8;
 
 /// Each mistake, and a seed that finds it. The tests on a [`steady`] cluster find the others.
-const PLANTED: [(Mistake, u64); 17] = [
+const PLANTED: [(Mistake, u64); 18] = [
     (Mistake::ReadWithoutBarrier, 5),
     (Mistake::UnsubscribedBeforeOwnWrites, 3),
     (Mistake::UncommittedMessageSkipped, 204),
@@ -72,6 +73,7 @@ const PLANTED: [(Mistake, u64); 17] = [
     (Mistake::ResumedBeforeSettled, 8),
     (Mistake::OutcomesReplacedByRequest, 8),
     (Mistake::MissingOutcomesPassForNone, 18),
+    (Mistake::ClosedWithoutRecall, 1),
     (Mistake::OtherRulesTakenForOutcome, 29),
     (Mistake::ChecksBeforeOutcome, 3),
     (Mistake::ReceiptsIgnored, 3),

@@ -88,6 +88,11 @@ impl Command {
         if let Command::Get(key) | Command::Append(key, _) = self { Some(key) } else { None }
     }
 
+    /// Whether a node answers it by itself.
+    pub(crate) fn needs_no_quorum(self) -> bool {
+        matches!(self, Command::Subscribe(_) | Command::Unsubscribe(_) | Command::Watch { .. })
+    }
+
     /// Whether the memory limit refuses it.
     pub(crate) fn adds_data(self) -> bool {
         matches!(self, Command::Append(..) | Command::Push(_) | Command::AddEntry(_))

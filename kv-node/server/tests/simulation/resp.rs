@@ -1,7 +1,9 @@
 //! A client's side of the Redis protocol. It shares no code with the server.
 
 use bytes::{Buf, BytesMut};
+use kv_node_proxy::Closing;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::JoinHandle;
 
 use crate::network::Stream;
 
@@ -61,11 +63,19 @@ pub(crate) struct Closed;
 pub(crate) struct Socket {
     stream: Stream,
     input: BytesMut,
+    /// The proxy's task for this client.
+    relay: Option<JoinHandle<Option<Closing>>>,
 }
 
 impl Socket {
-    pub(crate) fn new(stream: Stream) -> Socket {
-        Socket { stream, input: BytesMut::new() }
+    pub(crate) fn new(stream: Stream, relay: Option<JoinHandle<Option<Closing>>>) -> Socket {
+        Socket { stream, input: BytesMut::new(), relay }
+    }
+
+    /// Leaves the proxy, and returns why that has closed the connection first, if it has.
+    pub(crate) async fn into_closing(self) -> Option<Closing> {
+        drop(self.stream);
+        self.relay.expect("it is a client of the proxy").await.expect("the relay has not panicked")
     }
 
     /// Sends a pipeline, which may arrive in parts. If that fails, the next read shows it.

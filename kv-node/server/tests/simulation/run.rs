@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::hash::RandomState;
 use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_repl::testing::sim::{Settings, traced};
@@ -15,7 +14,7 @@ use crate::facts::Facts;
 use crate::history::History;
 use crate::model::Model;
 use crate::requests::{Command, Form, Key, Outcome};
-use crate::scene::{Closings, Scene};
+use crate::scene::Scene;
 use crate::world::World;
 use crate::{order, scenario, system};
 
@@ -42,10 +41,9 @@ pub(crate) fn run(
 ) -> Counts {
     on_own_thread(move || {
         PLANTED.set(mistake);
-        let closings = Closings::default();
         match trace {
-            Some(trace) => traced(Level::TRACE, closings.tap(trace), || simulate(seed, &settings, closings.clone())),
-            None => traced(Level::WARN, closings.tap(std::io::sink()), || simulate(seed, &settings, closings.clone())),
+            Some(trace) => traced(Level::TRACE, trace, || simulate(seed, &settings)),
+            None => simulate(seed, &settings),
         }
     })
 }
@@ -57,7 +55,7 @@ pub(crate) fn on_own_thread<T: Send + 'static>(simulate: impl FnOnce() -> T + Se
 }
 
 /// Starts the clock and the cluster.
-pub(crate) fn begin(seed: u64, settings: &Settings, closings: Closings) -> (Arc<Scene>, World) {
+pub(crate) fn begin(seed: u64, settings: &Settings) -> (Arc<Scene>, World) {
     system::set_time(Duration::ZERO);
     system::seed(seed);
     let _ = RandomState::new();
@@ -65,12 +63,12 @@ pub(crate) fn begin(seed: u64, settings: &Settings, closings: Closings) -> (Arc<
     // Its directory has taken more random numbers if another run of this seed had the same name.
     system::seed(seed);
 
-    let scene = Scene::new(settings, seed % 7 == FEW_OUTCOMES_SEED, closings);
+    let scene = Scene::new(settings, seed % 7 == FEW_OUTCOMES_SEED);
     (Arc::clone(&scene), World::new(cluster, scene, seed % 2 == 1))
 }
 
-fn simulate(seed: u64, settings: &Settings, closings: Closings) -> Counts {
-    let (scene, mut world) = begin(seed, settings, closings);
+fn simulate(seed: u64, settings: &Settings) -> Counts {
+    let (scene, mut world) = begin(seed, settings);
     let last = world.play(scenario::play(Arc::clone(&scene)));
 
     let history = scene.history.lock();
@@ -86,8 +84,7 @@ fn simulate(seed: u64, settings: &Settings, closings: Closings) -> Counts {
 
     let mut counts = count(&history);
     counts.insert("positions".to_owned(), positions_count as u64);
-    counts.insert("restarts".to_owned(), scene.restarts_count.load(Relaxed).into());
-    counts.insert("proxied_closed".to_owned(), scene.closed_count.load(Relaxed).into());
+    counts.extend(scene.counts());
     counts.insert("simulated_ms".to_owned(), system::now().as_millis() as u64);
     counts.insert("transcript".to_owned(), scene.network.transcript());
     counts

@@ -1,7 +1,7 @@
 //! What the clients, the operator and the world share.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,10 +15,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::NODES_COUNT;
+use crate::closings::Lapses;
 use crate::history::History;
 use crate::network::{Cable, Network, within};
-use crate::requests::{Command, Token};
+use crate::requests::Token;
 use crate::resp::Socket;
+use crate::run::Counts;
 use crate::system::now;
 
 /// The time in which a request is under way, if nothing disturbs it.
@@ -74,15 +76,14 @@ pub(crate) struct Scene {
     pub(crate) links: Mutex<Vec<Cable>>,
     /// When each node has last been without a leader.
     pub(crate) leaderless_at: Mutex<[Duration; NODES_COUNT]>,
+    pub(crate) lapses: Mutex<[Lapses; NODES_COUNT]>,
     pub(crate) executors_stalled_until: Mutex<Duration>,
-    pub(crate) restarts_count: AtomicU32,
-    pub(crate) closed_count: AtomicU32,
-    closings: Closings,
+    counts: Mutex<Counts>,
     last_token: AtomicU32,
 }
 
 impl Scene {
-    pub(crate) fn new(settings: &Settings, keeps_few_outcomes: bool, closings: Closings) -> Arc<Scene> {
+    pub(crate) fn new(settings: &Settings, keeps_few_outcomes: bool) -> Arc<Scene> {
         let options = Options {
             addresses: (0..NODES_COUNT).map(|node| node.to_string()).collect(),
             pause_max: Duration::from_secs(30),
@@ -101,10 +102,9 @@ impl Scene {
             planned: Mutex::default(),
             links: Mutex::default(),
             leaderless_at: Mutex::default(),
+            lapses: Mutex::default(),
             executors_stalled_until: Mutex::default(),
-            restarts_count: 0.into(),
-            closed_count: 0.into(),
-            closings,
+            counts: Mutex::default(),
             last_token: 0.into(),
         })
     }
@@ -119,6 +119,15 @@ impl Scene {
         self.phase.subscribe().wait_for(|phase| *phase == Phase::Read).await.expect("the scene has the sender");
     }
 
+    /// Counts an event that the history does not show.
+    pub(crate) fn count(&self, name: &str) {
+        *self.counts.lock().entry(name.to_owned()).or_default() += 1;
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        self.counts.lock().clone()
+    }
+
     pub(crate) fn next_token(&self) -> Token {
         self.last_token.fetch_add(1, Relaxed) + 1
     }
@@ -129,12 +138,10 @@ impl Scene {
         match route {
             Route::Proxy => {
                 let arrival = Arrival { address: name.to_owned(), ..Arrival::default() };
-                tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), arrival));
+                Socket::new(near, Some(tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), arrival))))
             }
-            Route::Node(node) if let Ok(stream) = self.network.dial(node) => return Socket::new(stream),
-            Route::Node(_) => {}
+            Route::Node(node) => Socket::new(self.network.dial(node).unwrap_or(near), None),
         }
-        Socket::new(near)
     }
 
     pub(crate) fn has_had_leader_since(&self, node: usize, since: Duration) -> bool {
@@ -163,28 +170,6 @@ impl Scene {
         };
         self.plan(within(REQUEST_TIME), disturbance);
     }
-
-    /// Fails unless `docs/proxy.md` lists the case in which the proxy has closed this client, which
-    /// sent its last pipeline at this time.
-    pub(crate) fn excuse_closing(&self, client: &str, sent_at: Duration) {
-        let closings = self.closings.0.lock();
-        let line = closings.iter().find(|line| line.contains(client)).map_or("it has logged no reason", String::as_str);
-        // A refusal counts as new if the permissions have changed since the last token.
-        let have_permissions_changed = line.contains("is accepted now") && self.may_have_changed_permissions(sent_at)
-            || line.contains("is refused now") && self.may_have_changed_permissions(Duration::ZERO);
-        let have_nodes_forgotten = self.restarts_count.load(Relaxed) > 0 && line.contains("no node ")
-            || self.keeps_few_outcomes && line.contains("no node can tell");
-        assert!(have_permissions_changed || have_nodes_forgotten, "the proxy has closed a client\n{client}: {line}");
-        self.closed_count.fetch_add(1, Relaxed);
-    }
-
-    fn may_have_changed_permissions(&self, since: Duration) -> bool {
-        let history = self.history.lock();
-        let mut operations = history.connections.iter().flat_map(|connection| &connection.operations);
-        operations.any(|operation| {
-            matches!(operation.request.commands[0], Command::SetDenied(_)) && operation.done_by >= since
-        })
-    }
 }
 
 struct Links(Weak<Scene>);
@@ -200,32 +185,5 @@ impl Dialer for Links {
             }
             Ok(Connected { stream: Box::new(stream), endpoint: None })
         })
-    }
-}
-
-/// The lines in which the proxy says why it has closed a client.
-#[derive(Clone, Default)]
-pub(crate) struct Closings(Arc<Mutex<Vec<String>>>);
-
-impl Closings {
-    /// Takes the lines of a trace, and passes them on to `output`.
-    pub(crate) fn tap<W: Write>(&self, output: W) -> Tap<W> {
-        Tap(self.clone(), output)
-    }
-}
-
-pub(crate) struct Tap<W>(Closings, W);
-
-impl<W: Write> Write for Tap<W> {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = String::from_utf8_lossy(line);
-        if text.contains("closed the connection of a client") {
-            self.0.0.lock().push(text.into_owned());
-        }
-        self.1.write_all(line).map(|()| line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.1.flush()
     }
 }

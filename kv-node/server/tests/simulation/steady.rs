@@ -8,7 +8,7 @@ use kv_repl::testing::sim::Settings;
 use crate::NODES_COUNT;
 use crate::run::{begin, on_own_thread};
 use crate::scenario::{await_proxy, succeeds};
-use crate::scene::{Closings, Route, Scene};
+use crate::scene::{Route, Scene};
 
 pub(crate) const SYNC: Duration = Duration::from_millis(2);
 /// A delay of messages that is nothing beside a sync.
@@ -60,7 +60,7 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     on_own_thread(move || {
-        let (scene, mut world) = begin(seed, &settings, Closings::default());
+        let (scene, mut world) = begin(seed, &settings);
         world.fix_times(delay, SYNC);
         world.play(async move {
             tokio::spawn(Arc::clone(&scene.proxy).run());

@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::FutureExt;
-use kv_repl::Replica;
 use kv_repl::health::Obstacle;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{Cluster, Process, Random, Request, Settings, Workload};
 use kv_repl::unstable::{ReplicaConfigExt, ReplicaExt};
+use kv_repl::{NodeId, Replica};
 use kv_server::unstable::simulated::SimulatedServer;
 use kv_server::{About, NodeOptions};
 use kv_store::{Outcome, Store};
@@ -46,6 +46,9 @@ struct Server {
     runtime: Runtime,
     server: SimulatedServer,
     replica: Replica<Store>,
+    id: NodeId,
+    /// How many checkpoints of other nodes it had installed at the last look.
+    installed_count: u64,
 }
 
 impl World {
@@ -100,6 +103,7 @@ impl World {
         }
 
         self.follow_processes();
+        self.note_lapses();
         for (process, server) in &mut self.servers {
             if self.cluster.pause_left(*process) == Some(Duration::ZERO) {
                 let is_stalled = now() < *self.scene.executors_stalled_until.lock();
@@ -151,7 +155,7 @@ impl World {
     fn follow_processes(&mut self) {
         for (process, _) in self.servers.extract_if(.., |process, _| self.cluster.pause_left(*process).is_none()) {
             self.scene.network.set_listening(process.node(), false);
-            self.scene.restarts_count.fetch_add(1, Relaxed);
+            self.scene.count("restarts");
         }
 
         let new: Vec<Process> =
@@ -159,7 +163,31 @@ impl World {
         for process in new {
             let server = self.start(process);
             self.servers.insert(process, server);
+            self.scene.lapses.lock()[process.node()].forgot_at = now();
             self.scene.network.set_listening(process.node(), true);
+        }
+    }
+
+    fn note_lapses(&mut self) {
+        let leaders = self.servers.iter().filter(|(process, _)| self.cluster.is_leader(**process));
+        let leader = leaders.map(|(_, server)| &server.replica).max_by_key(|replica| replica.summary().term);
+        let status = leader.map(Replica::status);
+
+        for (node, lapses) in self.scene.lapses.lock().iter_mut().enumerate() {
+            let Some((_, server)) = self.servers.iter_mut().find(|(process, _)| process.node() == node) else {
+                lapses.forgot_at = now();
+                continue;
+            };
+            let installed_count = server.replica.stats().checkpoints_installed;
+            if std::mem::replace(&mut server.installed_count, installed_count) != installed_count {
+                lapses.forgot_at = now();
+            }
+
+            if let Some(leader) = status.as_ref().filter(|leader| leader.me.id != server.id)
+                && !leader.peers.iter().any(|peer| peer.id == server.id && peer.connected)
+            {
+                lapses.unreachable_at = now();
+            }
         }
     }
 
@@ -183,7 +211,7 @@ impl World {
         options.disconnects_when_unavailable = self.is_drop_in;
         let server = self.cluster.run_program(process, || SimulatedServer::start(replica.clone(), about, options));
         drop(context);
-        Server { runtime, server, replica }
+        Server { runtime, server, id: replica.status().me.id, replica, installed_count: 0 }
     }
 }
 
