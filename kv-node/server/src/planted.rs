@@ -20,6 +20,8 @@ pub enum Mistake {
     ReadingRoundUnconfirmed,
     /// A job still runs after it was cancelled.
     CancelledJobRuns,
+    /// The reply to a read beside a job enters the log, whatever its size.
+    LargeReadLogged,
 
     // The clients of a proxy.
     /// A deposed leader forwards the jobs of its attached clients, as it does for others.

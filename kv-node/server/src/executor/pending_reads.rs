@@ -13,6 +13,7 @@ use kv_node_resp::{Frame, FrameExt, Protocol};
 use super::task::Task;
 use crate::jobs::{Item, Job, Passenger};
 use crate::node::Node;
+use crate::planted::{Mistake, rule};
 
 /// Most bytes of the replies to the reads before a write, and to those behind the last one.
 const READS_BYTES_MAX: usize = 4 << 10;
@@ -47,13 +48,13 @@ impl PendingReads {
     }
 
     pub(super) fn fit_receipt(&self) -> bool {
-        !self.has_large_reply && self.bytes <= READS_BYTES_MAX
+        rule(Mistake::LargeReadLogged, !self.has_large_reply && self.bytes <= READS_BYTES_MAX)
     }
 }
 
 /// Whether a passenger with this reply may be in a receipt.
 pub(super) fn is_small(reply: &Frame, protocol: Protocol) -> bool {
-    encoded_bytes(reply, protocol) <= Passenger::LOGGED_BYTES_MAX
+    rule(Mistake::LargeReadLogged, encoded_bytes(reply, protocol) <= Passenger::LOGGED_BYTES_MAX)
 }
 
 /// Whether a job cannot write. Unlike [`Job::is_read_only`], it covers transactions such as one

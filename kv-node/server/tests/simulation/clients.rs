@@ -204,10 +204,9 @@ impl Client {
         }
     }
 
-    /// The commands of a script or transaction. None reads the large value, which a receipt would
-    /// then have to hold.
+    /// The commands of a script or transaction.
     fn draw_commands(&self) -> Vec<Command> {
-        let read = || Command::Get(fastrand::choice([Key::Plain, Key::Watched, Key::Guarded]).expect("there are keys"));
+        let read = || Command::Get(fastrand::choice(Key::ALL).expect("there are keys"));
         (0..fastrand::usize(1..=3)).map(|_| if fastrand::u8(..3) == 0 { read() } else { self.draw_write() }).collect()
     }
 
@@ -226,6 +225,7 @@ impl Client {
             outcome: Outcome::Unknown,
             sent_at: now(),
             done_by: Duration::MAX,
+            is_at_leader: false,
         };
         self.with_operations(|operations| {
             operations.extend(pipeline.iter().map(unanswered));
@@ -245,6 +245,7 @@ impl Client {
             operation.outcome = operation.request.outcome(replies);
             if operation.outcome != Outcome::Unknown {
                 operation.done_by = now();
+                operation.is_at_leader = self.scene.has_led_since(self.route, operation.sent_at);
             }
             debug!(client = self.name, "{operation}");
             self.note(operation);

@@ -31,6 +31,8 @@ pub(crate) struct Operation {
     pub(crate) sent_at: Duration,
     /// It has had its effect by this time.
     pub(crate) done_by: Duration,
+    /// Whether the client's own node has answered it, and has been the leader all that time.
+    pub(crate) is_at_leader: bool,
 }
 
 impl Operation {

@@ -23,6 +23,7 @@ mod deposed;
 mod dormancy;
 mod facts;
 mod history;
+mod logged;
 mod model;
 mod network;
 mod order;
@@ -56,14 +57,17 @@ const NODES_COUNT: usize = 3;
 const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- --nocapture";
 /// How many seeds run by default.
 const SEEDS_COUNT: u64 = 8;
+/// What these seeds must meet. Otherwise a check would pass without having had anything to check.
+const COUNTED: &str = "direct proxied messages watched aborted denied full unknown restarts logged_reads";
 
 /// Each mistake, and a seed that finds it. The tests on a [`steady`] cluster find the others.
-const PLANTED: [(Mistake, u64); 18] = [
+const PLANTED: [(Mistake, u64); 19] = [
     (Mistake::ReadWithoutBarrier, 5),
     (Mistake::UnsubscribedBeforeOwnWrites, 3),
     (Mistake::UncommittedMessageSkipped, 204),
     (Mistake::DroppedRoundCounts, 18),
     (Mistake::CancelledJobRuns, 18),
+    (Mistake::LargeReadLogged, 1),
     (Mistake::JobsForwarded, 2),
     (Mistake::ChecksBeforeReceipt, 3),
     (Mistake::FloorPassesReceipt, 48),
@@ -198,7 +202,7 @@ fn seeds_pass() {
     let seeds_count = number("KV_SEEDS").unwrap_or(SEEDS_COUNT);
     let counts = run_seeds(1..=seeds_count);
     println!("{seeds_count} seeds: {}", show(&counts));
-    for name in ["direct", "proxied", "messages", "watched", "aborted", "denied", "full", "unknown", "restarts"] {
+    for name in COUNTED.split_whitespace() {
         assert!(seeds_count < SEEDS_COUNT || counts.get(name) > Some(&0), "no run has counted any {name}");
     }
 }

@@ -220,7 +220,7 @@ fn steps_of(model: &Model<'_>, connection: &Connection) -> Vec<Step> {
         }
         // A transaction may abort without a change, so a `WATCH` matters only if that has run.
         let is_idle_watch = matches!(request.commands[..], [Command::Watch { .. }]) && !is_next_transaction_run;
-        let is_stale = connection.accepts_stale && request.only_gets() && request.form != Form::Script;
+        let is_stale = connection.accepts_stale && request.only_reads() && request.form != Form::Script;
         if has_run == Some(false) || is_idle_watch || is_stale {
             continue;
         }

@@ -139,7 +139,7 @@ impl Request {
         Request { form: Form::Plain, commands: vec![command] }
     }
 
-    pub(crate) fn only_gets(&self) -> bool {
+    pub(crate) fn only_reads(&self) -> bool {
         self.commands.iter().all(|command| matches!(command, Command::Get(_)))
     }
 

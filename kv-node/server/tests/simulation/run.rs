@@ -13,7 +13,7 @@ use tracing::Level;
 use crate::facts::Facts;
 use crate::history::History;
 use crate::model::Model;
-use crate::requests::{Command, Form, Key, Outcome};
+use crate::requests::{Command, Form, Outcome};
 use crate::scene::Scene;
 use crate::world::World;
 use crate::{order, scenario, system};
@@ -77,13 +77,12 @@ fn simulate(seed: u64, settings: &Settings) -> Counts {
         .unwrap_or_else(|attempt| panic!("no order of the requests explains the replies\n{attempt}"));
 
     assert_eq!(world.buffered_bytes(), 0, "the buffers of clients that have left still count");
-    // Neither a read of the large value nor a small change of it may take it into the log.
-    let entry_bytes = world.cluster.largest_entry_bytes();
-    assert!(entry_bytes < Key::Large.first_bytes(), "a large value is in the log\nan entry has {entry_bytes} bytes");
+    let logged_count = world.logged.check(&history);
     world.cluster.finish();
 
     let mut counts = count(&history);
     counts.insert("positions".to_owned(), positions_count as u64);
+    counts.insert("logged_reads".to_owned(), logged_count as u64);
     counts.extend(scene.counts());
     counts.insert("simulated_ms".to_owned(), system::now().as_millis() as u64);
     counts.insert("transcript".to_owned(), scene.network.transcript());

@@ -76,6 +76,8 @@ pub(crate) struct Scene {
     pub(crate) links: Mutex<Vec<Cable>>,
     /// When each node has last been without a leader.
     pub(crate) leaderless_at: Mutex<[Duration; NODES_COUNT]>,
+    /// When each node has last been in another role than that of the leader.
+    pub(crate) followed_at: Mutex<[Duration; NODES_COUNT]>,
     pub(crate) lapses: Mutex<[Lapses; NODES_COUNT]>,
     pub(crate) executors_stalled_until: Mutex<Duration>,
     counts: Mutex<Counts>,
@@ -102,6 +104,7 @@ impl Scene {
             planned: Mutex::default(),
             links: Mutex::default(),
             leaderless_at: Mutex::default(),
+            followed_at: Mutex::default(),
             lapses: Mutex::default(),
             executors_stalled_until: Mutex::default(),
             counts: Mutex::default(),
@@ -146,6 +149,10 @@ impl Scene {
 
     pub(crate) fn has_had_leader_since(&self, node: usize, since: Duration) -> bool {
         self.leaderless_at.lock()[node] < since
+    }
+
+    pub(crate) fn has_led_since(&self, route: Route, since: Duration) -> bool {
+        matches!(route, Route::Node(node) if self.followed_at.lock()[node] < since)
     }
 
     pub(crate) fn plan(&self, after: Duration, disturbance: Disturbance) {

@@ -13,7 +13,7 @@ use kv_repl::health::Obstacle;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{Cluster, Process, Random, Request, Settings, Workload};
 use kv_repl::unstable::{ReplicaConfigExt, ReplicaExt};
-use kv_repl::{NodeId, Replica};
+use kv_repl::{NodeId, Replica, Role};
 use kv_server::unstable::simulated::SimulatedServer;
 use kv_server::{About, NodeOptions};
 use kv_store::{Outcome, Store};
@@ -22,6 +22,7 @@ use tokio::task::yield_now;
 use tracing::debug;
 
 use crate::NODES_COUNT;
+use crate::logged::LoggedCopies;
 use crate::network::within;
 use crate::scene::{Disturbance, Phase, Scene};
 use crate::system::{self, now};
@@ -35,6 +36,7 @@ pub(crate) struct World {
     pub(crate) cluster: Cluster<NoClients>,
     scene: Arc<Scene>,
     pub(crate) is_drop_in: bool,
+    pub(crate) logged: LoggedCopies,
     servers: BTreeMap<Process, Server>,
     /// Runs the proxy and the clients.
     outside: Runtime,
@@ -60,7 +62,15 @@ impl World {
 
     /// `is_drop_in` stands for the options of `--drop-in` that concern failures.
     pub(crate) fn new(cluster: Cluster<NoClients>, scene: Arc<Scene>, is_drop_in: bool) -> World {
-        World { cluster, scene, is_drop_in, servers: BTreeMap::new(), outside: runtime(), phase: Phase::Setup }
+        World {
+            cluster,
+            scene,
+            is_drop_in,
+            logged: LoggedCopies::default(),
+            servers: BTreeMap::new(),
+            outside: runtime(),
+            phase: Phase::Setup,
+        }
     }
 
     /// Takes all chance out of the times of messages, syncs and threads.
@@ -108,6 +118,7 @@ impl World {
             if self.cluster.pause_left(*process) == Some(Duration::ZERO) {
                 let is_stalled = now() < *self.scene.executors_stalled_until.lock();
                 self.cluster.run_program(*process, || server.run(process.node(), &self.scene, is_stalled));
+                self.logged.follow(&server.replica);
             }
         }
         run_until_idle(&self.outside);
@@ -234,6 +245,9 @@ impl Server {
         let is_hindered = self.replica.health().obstacle().is_some_and(|obstacle| obstacle != Obstacle::CatchingUp);
         if is_hindered || self.replica.summary().leader.is_none() {
             scene.leaderless_at.lock()[node] = now();
+        }
+        if self.replica.summary().role != Role::Leader {
+            scene.followed_at.lock()[node] = now();
         }
     }
 }
