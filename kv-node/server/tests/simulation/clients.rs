@@ -28,7 +28,11 @@ pub(crate) async fn run(scene: Arc<Scene>, number: usize) {
         let route = if number.is_multiple_of(2) { Route::Proxy } else { Route::any_node() };
         let mut client = Client::connect(&scene, &format!("client {number}"), route).await;
         if client.work().await.is_err() {
-            client.lose_connection().await;
+            debug!(client = client.name, "has lost its connection");
+            if route == Route::Proxy {
+                let case = client.into_closing_case().await;
+                scene.count(case.unwrap_or_else(|facts| panic!("the proxy has closed a client\n{facts}")));
+            }
         }
         sleep(within(PAUSE_MAX)).await;
     }
@@ -360,12 +364,10 @@ impl Client {
         Ok(())
     }
 
-    async fn lose_connection(self) {
-        debug!(client = self.name, "has lost its connection");
-        if self.route == Route::Proxy {
-            let Client { scene, connection, has_request_under_way, socket, .. } = self;
-            let closed = ClosedClient { connection, has_request_under_way, closing: socket.into_closing().await };
-            scene.count(closings::check(&scene, &closed));
-        }
+    /// The [case](closings::case_of) in which the proxy has closed it.
+    pub(crate) async fn into_closing_case(self) -> Result<&'static str, String> {
+        let Client { scene, connection, has_request_under_way, socket, .. } = self;
+        let closing = socket.into_closing().await;
+        closings::case_of(&scene, &ClosedClient { connection, has_request_under_way, closing })
     }
 }

@@ -31,12 +31,8 @@ pub(crate) struct ClosedClient {
     pub(crate) closing: Option<Closing>,
 }
 
-/// Returns the name of the case.
-///
-/// # Panics
-///
-/// If the manual promises that this client stays connected.
-pub(crate) fn check(scene: &Scene, client: &ClosedClient) -> &'static str {
+/// The name of the case. An error if the manual promises that this client stays connected.
+pub(crate) fn case_of(scene: &Scene, client: &ClosedClient) -> Result<&'static str, String> {
     let history = scene.history.lock();
     let lapses = *scene.lapses.lock();
     let operations = &history.connections[client.connection].operations[..];
@@ -49,26 +45,26 @@ pub(crate) fn check(scene: &Scene, client: &ClosedClient) -> &'static str {
 
     if is(Uncertainty::OutcomesMissing) && client.has_request_under_way {
         if has_no_reachable_node_kept(&lapses, since) {
-            return "closed_for_replies";
+            return Ok("closed_for_replies");
         } else if scene.keeps_few_outcomes {
-            return "closed_for_room";
+            return Ok("closed_for_room");
         }
     }
     if is(Uncertainty::MessagesMissing)
         && let Some(subscribe) = open_subscription(answered)
         && has_no_reachable_node_kept(&lapses, last_in_step(answered, Some(subscribe)))
     {
-        return "closed_for_messages";
+        return Ok("closed_for_messages");
     }
     if (is(Uncertainty::AcceptedNow) || is(Uncertainty::RefusedNow))
         && unanswered.iter().flat_map(Operation::steps).any(|(command, _)| command.key() == Some(Key::Guarded))
         && may_have_changed_permissions(&history, since)
     {
-        return "closed_for_permissions";
+        return Ok("closed_for_permissions");
     }
 
     let name = &history.connections[client.connection].name;
-    panic!("the proxy has closed a client\n{name}, in step at {since:?}: {:?}\n{lapses:?}", client.closing);
+    Err(format!("{name}, in step at {since:?}: {:?}\n{lapses:?}", client.closing))
 }
 
 /// The last time at which a client was certainly in step with the log, before the pipeline of

@@ -61,7 +61,7 @@ const SEEDS_COUNT: u64 = 8;
 const COUNTED: &str = "direct proxied messages watched aborted denied full unknown restarts logged_reads";
 
 /// Each mistake, and a seed that finds it. The tests on a [`steady`] cluster find the others.
-const PLANTED: [(Mistake, u64); 19] = [
+const PLANTED: [(Mistake, u64); 18] = [
     (Mistake::ReadWithoutBarrier, 5),
     (Mistake::UnsubscribedBeforeOwnWrites, 3),
     (Mistake::UncommittedMessageSkipped, 204),
@@ -77,7 +77,6 @@ const PLANTED: [(Mistake, u64); 19] = [
     (Mistake::ResumedBeforeSettled, 8),
     (Mistake::OutcomesReplacedByRequest, 8),
     (Mistake::MissingOutcomesPassForNone, 18),
-    (Mistake::ClosedWithoutRecall, 1),
     (Mistake::OtherRulesTakenForOutcome, 29),
     (Mistake::ChecksBeforeOutcome, 3),
     (Mistake::ReceiptsIgnored, 3),

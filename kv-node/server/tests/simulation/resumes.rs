@@ -1,12 +1,17 @@
-//! Resumes that random runs do not meet: with other requests, and at another feature level.
+//! Resumes that random runs do not meet: with other requests, at another feature level, and on a
+//! leader that has just restarted.
 
 use std::time::Duration;
 
+use kv_repl::testing::sim::Fault;
 use kv_server::unstable::planted::{Mistake, PLANTED};
 use tokio::time::sleep;
 
+use crate::clients::Client;
 use crate::network::Cable;
-use crate::resp::{Socket, Value, words};
+use crate::requests::{Command, Key, Outcome, Request};
+use crate::resp::{Closed, Socket, Value, words};
+use crate::scenario::succeeds;
 use crate::scene::{Disturbance, Route, Scene};
 use crate::steady::{NEAR, Routes, play, play_before_upgrade};
 
@@ -71,4 +76,46 @@ fn increment_across_upgrade(mistake: Option<Mistake>) -> Value {
 fn a_script_runs_once_although_the_level_rises_before_its_resume() {
     assert_eq!(increment_across_upgrade(None), Value::Number(1));
     assert_eq!(increment_across_upgrade(Some(Mistake::ReceiptsIgnored)), Value::Number(2));
+}
+
+/// Loses the reply to a write. Then a follower has this fault, and becomes the leader. Returns the
+/// case in which the client is closed, if it is.
+fn closing_after_restart(mistake: Option<Mistake>, fault: Fault) -> Option<Result<&'static str, String>> {
+    play(NEAR, move |scene, Routes { follower, .. }| async move {
+        PLANTED.set(mistake);
+        let Route::Node(node) = follower else { unreachable!("a follower is a node") };
+        let append = |token| vec![Request::plain(Command::Append(Key::Plain, token))];
+        let mut client = Client::connect(&scene, "client", Route::Proxy).await;
+        // The scene cuts some new links.
+        sleep(Duration::from_millis(50)).await;
+        client.exchange(append(1)).await.expect("the connection stays");
+        let cable = scene.links.lock().pop().expect("the client has a link");
+        cable.withhold_input();
+
+        let restart = async {
+            // A node that has no checkpoint behind the write would find its outcome in the log.
+            sleep(Duration::from_secs(8)).await;
+            scene.plan(Duration::ZERO, Disturbance::AtNode(node, fault));
+            sleep(Duration::from_millis(2100)).await;
+            let transfer = format!("KV.TRANSFERLEADER {}", node + 1);
+            while !succeeds(&scene, Route::any_node(), &transfer, |_| true).await {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        match tokio::join!(client.exchange(append(2)), restart).0 {
+            Ok(operation) => {
+                assert_eq!(operation.outcome, Outcome::Replies(vec![Value::Number(4)]));
+                None
+            }
+            Err(Closed) => Some(client.into_closing_case().await),
+        }
+    })
+}
+
+#[test]
+fn a_client_is_closed_after_a_restart_of_all_nodes_but_not_of_one() {
+    assert_eq!(closing_after_restart(None, Fault::Kill), None);
+    assert_eq!(closing_after_restart(None, Fault::TotalPowerLoss), Some(Ok("closed_for_replies")));
+    let planted = closing_after_restart(Some(Mistake::ClosedWithoutRecall), Fault::Kill);
+    assert!(matches!(planted, Some(Err(_))), "{planted:?}");
 }

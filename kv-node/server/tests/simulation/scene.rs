@@ -58,6 +58,7 @@ pub(crate) enum Disturbance {
     /// The system does not run the executors for a moment.
     StallExecutors,
     AtLeader(Fault),
+    AtNode(usize, Fault),
     Upgrade,
 }
 

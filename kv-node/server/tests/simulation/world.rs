@@ -139,7 +139,9 @@ impl World {
         let due = self.scene.planned.lock().first_entry().filter(|first| *first.key() <= now()).map(|due| due.remove());
         let Settings { noise, only, without, .. } = &self.scene.settings;
         let is_allowed = |disturbance: &Disturbance| match disturbance {
-            Disturbance::AtLeader(fault) => (only.is_empty() || only.contains(fault)) && !without.contains(fault),
+            Disturbance::AtLeader(fault) | Disturbance::AtNode(_, fault) => {
+                (only.is_empty() || only.contains(fault)) && !without.contains(fault)
+            }
             Disturbance::Upgrade => true,
             _ => *noise,
         };
@@ -158,6 +160,10 @@ impl World {
                 if let Some(leader) = leader {
                     self.cluster.inject(leader, fault);
                 }
+            }
+            Disturbance::AtNode(node, fault) => {
+                let process = self.cluster.processes().find(|process| process.node() == node);
+                self.cluster.inject(process.expect("the node runs"), fault);
             }
         }
     }
