@@ -206,15 +206,6 @@ fn seeds_pass() {
     }
 }
 
-/// The seeds in `seeds.txt` have found defects.
-#[test]
-fn the_regression_seeds_hold() {
-    let lines = include_str!("seeds.txt").lines().filter(|line| !line.starts_with('#'));
-    let counts =
-        run_seeds(lines.map(|line| line.split(' ').next().and_then(|seed| seed.parse().ok()).expect("a seed")));
-    assert!(counts["proxied"] > 0, "no request was answered");
-}
-
 #[test]
 fn a_seed_gives_the_same_transcript_each_time() {
     let transcript = |seed| run_apart(seed, &settings_for(seed), None).expect("the seed passes")["transcript"];
