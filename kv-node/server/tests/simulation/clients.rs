@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
+use crate::cells::CellCommand;
 use crate::closings::{self, ClosedClient};
 use crate::history::{Connection, Operation, Subscription};
 use crate::network::within;
@@ -35,6 +36,13 @@ pub(crate) async fn run(scene: Arc<Scene>, number: usize) {
             }
         }
         sleep(within(PAUSE_MAX)).await;
+    }
+}
+
+fn draw_read() -> Command {
+    match fastrand::u8(..3) {
+        0 => Command::Cell(CellCommand::draw_read()),
+        _ => Command::Get(fastrand::choice(Key::ALL).expect("there are keys")),
     }
 }
 
@@ -176,11 +184,10 @@ impl Client {
     }
 
     fn draw_request(&mut self) -> Request {
-        let key = || fastrand::choice(Key::ALL).expect("there are keys");
         let several = |form| Request { form, commands: self.draw_commands() };
         match fastrand::u8(..20) {
-            0..3 => Request::plain(Command::Get(key())),
-            3 => Request { form: Form::ReadOnlyScript, commands: vec![Command::Get(key()), Command::Get(key())] },
+            0..3 => Request::plain(draw_read()),
+            3 => Request { form: Form::ReadOnlyScript, commands: vec![draw_read(), draw_read()] },
             4..8 => several(Form::Script),
             8..11 => {
                 let transaction = several(Form::Transaction);
@@ -200,18 +207,20 @@ impl Client {
 
     fn draw_write(&self) -> Command {
         let token = self.scene.next_token();
-        match fastrand::u8(..12) {
+        match fastrand::u8(..16) {
             0 => Command::Push(token),
             1 => Command::AddEntry(token),
             2..6 => Command::Publish(token),
+            6..10 => Command::Cell(CellCommand::draw_write(token)),
             _ => Command::Append(fastrand::choice(Key::ALL).expect("there are keys"), token),
         }
     }
 
     /// The commands of a script or transaction.
     fn draw_commands(&self) -> Vec<Command> {
-        let read = || Command::Get(fastrand::choice(Key::ALL).expect("there are keys"));
-        (0..fastrand::usize(1..=3)).map(|_| if fastrand::u8(..3) == 0 { read() } else { self.draw_write() }).collect()
+        (0..fastrand::usize(1..=3))
+            .map(|_| if fastrand::u8(..3) == 0 { draw_read() } else { self.draw_write() })
+            .collect()
     }
 
     /// Sends a pipeline, and records its outcomes. Returns the last operation.

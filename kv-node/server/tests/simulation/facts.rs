@@ -42,8 +42,9 @@ impl Facts {
             facts.add_messages(&subscription.messages);
         }
 
+        let stored = stored_tokens(history);
         for connection in history.connections.iter().filter(|connection| connection.accepts_stale) {
-            facts.check_stale_reads(connection);
+            facts.check_stale_reads(connection, &stored);
         }
         for (connection, key, value) in &history.cached {
             let name = &history.connections[*connection].name;
@@ -77,13 +78,17 @@ impl Facts {
     }
 
     /// A stale read has no place in the order, but it must show a value that has existed.
-    fn check_stale_reads(&self, connection: &Connection) {
+    fn check_stale_reads(&self, connection: &Connection, stored: &BTreeSet<Token>) {
         for operation in &connection.operations {
             for step in operation.steps() {
-                if let (Command::Get(key), Some(Value::Text(value))) = step {
-                    let has_existed = self.values[key as usize].starts_with(value);
-                    assert!(has_existed, "a stale read has shown a value that never existed\n{operation}");
-                }
+                let has_existed = match step {
+                    (Command::Get(key), Some(Value::Text(value))) => self.values[key as usize].starts_with(value),
+                    (read @ Command::Cell(_), Some(reply)) => {
+                        read.tokens_in(reply).iter().all(|it| stored.contains(it))
+                    }
+                    _ => true,
+                };
+                assert!(has_existed, "a stale read has shown a value that never existed\n{operation}");
             }
         }
     }
@@ -99,14 +104,28 @@ impl Facts {
         let commands = || operation.request.commands.iter();
         let has_left_trace = commands().any(|command| match command {
             Command::Append(_, token) | Command::AddEntry(token) | Command::Push(token) => self.seen.contains(token),
+            Command::Cell(command) => command.token().is_some_and(|token| self.seen.contains(&token)),
             Command::Publish(token) => self.received_at.contains_key(token),
             _ => false,
+        });
+        // Only a lost permission lets the rest of a request run without these.
+        let must_leave_trace = commands().any(|command| {
+            matches!(command, Command::Append(..) | Command::AddEntry(_)) && command.key() != Some(Key::Guarded)
         });
         // An order without any of the others is as good as one with them.
         let may_matter = commands().any(|command| {
             use Command::{BlockingPop, Pop, Push, ReadGroup, SetDenied, SetFull};
             matches!(command, Push(_) | Pop | BlockingPop | ReadGroup | SetFull(_) | SetDenied(_))
+                || command.changes_cell()
         });
-        if may_matter && !has_left_trace { None } else { Some(has_left_trace) }
+        if may_matter && !has_left_trace && !must_leave_trace { None } else { Some(has_left_trace) }
     }
+}
+
+/// The tokens of the writes to cells that may have run.
+fn stored_tokens(history: &History) -> BTreeSet<Token> {
+    let operations = history.connections.iter().flat_map(|connection| &connection.operations);
+    let may_have_run = |operation: &&Operation| matches!(operation.outcome, Outcome::Replies(_) | Outcome::Unknown);
+    let steps = operations.filter(may_have_run).flat_map(Operation::steps);
+    steps.filter_map(|(command, _)| if let Command::Cell(command) = command { command.token() } else { None }).collect()
 }

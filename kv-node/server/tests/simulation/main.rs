@@ -17,6 +17,7 @@
 
 #![cfg(target_os = "linux")]
 
+mod cells;
 mod clients;
 mod closings;
 mod deposed;
@@ -58,7 +59,7 @@ const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- -
 /// How many seeds run by default.
 const SEEDS_COUNT: u64 = 8;
 /// What these seeds must meet. Otherwise a check would pass without having had anything to check.
-const COUNTED: &str = "direct proxied messages watched aborted denied full unknown restarts logged_reads";
+const COUNTED: &str = "direct proxied messages watched aborted denied full unknown restarts logged_reads evicting_runs";
 
 /// Each mistake, and a seed that finds it. The tests on a [`steady`] cluster find the others.
 const PLANTED: [(Mistake, u64); 18] = [

@@ -1,9 +1,11 @@
 //! One undisturbed server, which runs one request at a time.
 //!
-//! The final values are known, so the state of a string or of the stream is only a length.
+//! The final values are known, so the state of a string that grows, or of the stream, is only a
+//! length.
 
 use std::collections::{BTreeSet, VecDeque};
 
+use crate::cells::{Cells, Tolerance};
 use crate::facts::Facts;
 use crate::history::{History, Operation};
 use crate::requests::{Command, Form, Key, Outcome, Token, appended};
@@ -12,6 +14,7 @@ use crate::resp::Value;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     pub(crate) lengths: [usize; Key::ALL.len()],
+    pub(crate) cells: Cells,
     queue: VecDeque<Token>,
     /// Popped elements that may return to the head of the queue at any time.
     parked: BTreeSet<Token>,
@@ -24,7 +27,7 @@ pub(crate) struct State {
     ended: BTreeSet<usize>,
     /// The connections whose next transaction runs, so that the watched key must not change.
     watchers: BTreeSet<usize>,
-    is_full: bool,
+    pub(crate) is_full: bool,
     is_denied: bool,
 }
 
@@ -33,6 +36,9 @@ pub(crate) struct Model<'a> {
     pub(crate) facts: &'a Facts,
     /// Whether the nodes have `--at-least-once-pops`.
     pub(crate) parks_pops: bool,
+    /// Whether the memory limit evicts keys that have a TTL.
+    pub(crate) evicts: bool,
+    pub(crate) tolerance: Tolerance,
 }
 
 impl Model<'_> {
@@ -44,16 +50,26 @@ impl Model<'_> {
     pub(crate) fn run(&self, state: &State, connection: usize, operation: &Operation) -> Option<State> {
         let is_denied = |command: Command| state.is_denied && command.key() == Some(Key::Guarded);
         let commands = || operation.request.commands.iter().copied();
-        let is_full = state.is_full && commands().any(|command| command.adds_data() && !is_denied(command));
+        // The limit lets a request pass that frees as much as it adds.
+        let is_full = state.is_full
+            && commands().any(|command| command.adds_data() && !is_denied(command))
+            && !commands().any(Command::changes_cell)
+            && !(self.evicts && state.cells.may_have_victim);
         let is_transaction = operation.request.form == Form::Transaction;
         match operation.outcome {
             Outcome::Denied => return commands().any(is_denied).then(|| state.clone()),
-            Outcome::Full => return (state.is_full && commands().any(Command::adds_data)).then(|| state.clone()),
+            Outcome::Full => {
+                let mut next = state.clone();
+                if self.evicts {
+                    next.cells.evict_all();
+                }
+                return (state.is_full && commands().any(Command::adds_data)).then_some(next);
+            }
             _ if is_full || !is_transaction && commands().any(is_denied) => return None,
             _ => {}
         }
 
-        let mut next = state.clone();
+        let mut next = State { cells: state.cells.after(operation, self.tolerance)?, ..state.clone() };
         if is_transaction {
             next.watchers.remove(&connection);
         }
@@ -71,6 +87,9 @@ impl Model<'_> {
             if !is_right {
                 return None;
             }
+        }
+        if self.evicts && next.is_full {
+            next.cells.allow_eviction();
         }
         Some(next)
     }
@@ -90,6 +109,7 @@ impl Model<'_> {
                 *length += appended(token).len();
                 is_next && is(*length) && (key != Key::Watched || state.watchers.is_empty())
             }
+            Command::Cell(_) => true,
             Command::Push(token) => {
                 state.queue.push_back(token);
                 (0..=state.parked.len()).any(|returned_count| is(state.queue.len() + returned_count))

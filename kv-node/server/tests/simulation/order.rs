@@ -6,7 +6,7 @@
 //! from the same position and state. These rules keep it short. They may miss an order, but
 //! never accept a wrong one:
 //!
-//! - A string grows only when all reads of its present value have their place.
+//! - A value changes only when all reads of it have their place.
 //! - A request that can harm no other one by being early is placed without trying alternatives.
 //! - A request that may never have run is placed only where another one needs it. Of several with
 //!   the same effect, one is tried.
@@ -14,9 +14,10 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
+use crate::cells::{CellCommand, Cells};
 use crate::history::{Connection, Operation};
 use crate::model::{Model, State};
-use crate::requests::{Command, Form, Key, Outcome};
+use crate::requests::{Command, Form, Key, Outcome, Token};
 use crate::resp::Value;
 
 /// A history that has an order needs far fewer steps.
@@ -45,6 +46,8 @@ struct Search<'a> {
     steps: Vec<Vec<Step>>,
     /// The steps that have read a string at a length: their connections, and their places there.
     readers: BTreeMap<(Key, usize), Vec<(usize, usize)>>,
+    /// The same for each value of a cell.
+    cell_readers: BTreeMap<Token, Vec<(usize, usize)>>,
 }
 
 /// Returns how many positions it has tried, or where the longest attempt has got stuck.
@@ -76,16 +79,21 @@ impl<'a> Search<'a> {
     fn new(model: &'a Model<'a>) -> Self {
         let steps: Vec<_> = model.history.connections.iter().map(|connection| steps_of(model, connection)).collect();
         let mut readers = BTreeMap::<_, Vec<_>>::new();
+        let mut cell_readers = BTreeMap::<_, Vec<_>>::new();
         for (connection, steps) in steps.iter().enumerate() {
             for (place, step) in steps.iter().enumerate() {
                 for read in step.operation.steps() {
                     if let (Command::Get(key), Some(Value::Text(value))) = read {
                         readers.entry((key, value.len())).or_default().push((connection, place));
+                    } else if let (command @ Command::Cell(_), Some(reply)) = read {
+                        for token in command.tokens_in(reply) {
+                            cell_readers.entry(token).or_default().push((connection, place));
+                        }
                     }
                 }
             }
         }
-        Search { model, steps, readers }
+        Search { model, steps, readers, cell_readers }
     }
 
     /// The steps of each connection that are not placed yet.
@@ -106,7 +114,12 @@ impl<'a> Search<'a> {
         for (connection, steps) in self.rest(position).enumerate() {
             for (skipped, step) in steps.iter().enumerate().take_while(|(_, step)| step.operation.sent_at <= horizon) {
                 match self.take(position, connection, skipped) {
-                    Some(next) if skipped == 0 && !step.is_optional && is_harmless(&step.operation) => {
+                    Some(next)
+                        if skipped == 0
+                            && !step.is_optional
+                            && is_harmless(&step.operation)
+                            && next.state.cells == position.state.cells =>
+                    {
                         return vec![next];
                     }
                     Some(next) => moves.push((step, skipped, next)),
@@ -121,11 +134,26 @@ impl<'a> Search<'a> {
 
         moves.sort_by_key(|(step, skipped, _)| (step.is_optional, step.bound, *skipped));
         let mut states = HashSet::new();
+        let is_full = position.state.is_full;
+        let optional: Vec<_> = moves.iter().filter(|(step, ..)| step.can_wait).map(|(step, ..)| *step).collect();
         moves.retain(|(step, _, next)| {
-            let is_needed = || blocked.iter().any(|other| may_unblock(&step.operation, other));
+            let mends_cells = |other| self.mends_cells([position.state.cells, next.state.cells], other, &optional);
+            let is_needed =
+                || blocked.iter().any(|other| may_unblock(&step.operation, other, is_full) || mends_cells(other));
             !step.can_wait || is_needed() && states.insert(next.state.clone())
         });
         moves.into_iter().map(|(.., next)| next).collect()
+    }
+
+    /// Whether a change of the cells gives an operation its replies: by itself, or together with
+    /// one of the optional steps.
+    fn mends_cells(&self, [before, after]: [Cells; 2], blocked: &Operation, optional: &[&Step]) -> bool {
+        let tolerance = self.model.tolerance;
+        let fits = |cells: Cells| cells.after(blocked, tolerance).is_some();
+        let fits_behind = |cells: Cells, step: &Step| cells.after(&step.operation, tolerance).is_some_and(fits);
+        before != after
+            && !fits(before)
+            && (fits(after) || optional.iter().any(|step| fits_behind(after, step) && !fits_behind(before, step)))
     }
 
     /// Leaves out some steps of a connection, and places the one behind them.
@@ -138,6 +166,11 @@ impl<'a> Search<'a> {
         for key in Key::ALL {
             let before = position.state.lengths[key as usize];
             if state.lengths[key as usize] > before && self.readers_left(key, before, &counts).next().is_some() {
+                return None;
+            }
+        }
+        for token in position.state.cells.tokens().filter(|token| !state.cells.tokens().any(|kept| kept == *token)) {
+            if self.cell_readers.get(&token).into_iter().flatten().any(|(reader, place)| counts[*reader] <= *place) {
                 return None;
             }
         }
@@ -182,24 +215,27 @@ impl<'a> Search<'a> {
 /// Whether any order that has this operation later also works with it here.
 fn is_harmless(operation: &Operation) -> bool {
     let is_harmless = |step: (Command, Option<&Value>)| {
-        matches!(
-            step,
-            (Command::Get(_) | Command::Append(..) | Command::Unsubscribe(_), _)
-                | (Command::ReadGroup, Some(_))
-                | (Command::Pop | Command::BlockingPop, Some(Value::Nil))
-        )
+        step.0.only_reads()
+            || matches!(
+                step,
+                (Command::Append(..) | Command::Unsubscribe(_), _)
+                    | (Command::ReadGroup, Some(_))
+                    | (Command::Pop | Command::BlockingPop, Some(Value::Nil))
+            )
     };
     matches!(operation.outcome, Outcome::Denied | Outcome::Full) || operation.steps().all(is_harmless)
 }
 
 /// Whether an operation changes anything that another one depends on.
-fn may_unblock(operation: &Operation, other: &Operation) -> bool {
-    use Command::{BlockingPop, CountPending, ListQueue, Pop, Push, ReadGroup, SetDenied, SetFull};
+fn may_unblock(operation: &Operation, other: &Operation, is_full: bool) -> bool {
+    use Command::{BlockingPop, Cell, CountPending, ListQueue, Pop, Push, ReadGroup, SetDenied, SetFull};
 
     let do_meet = |pair: (Command, Command)| match pair {
         (Push(_) | Pop | BlockingPop, Push(_) | Pop | BlockingPop | ListQueue) => true,
         (ReadGroup, ReadGroup | CountPending) => true,
-        (SetFull(_), other) => other.adds_data(),
+        (SetFull(_), other) => other.adds_data() || matches!(other, Cell(_)),
+        // A key with a TTL is evicted instead of refusing a write.
+        (Cell(CellCommand::Set { ttl: Some(_), .. } | CellCommand::Prolong), other) => is_full && other.adds_data(),
         (SetDenied(_), other) => other.key() == Some(Key::Guarded),
         _ => false,
     };

@@ -3,6 +3,7 @@
 //! Each write has a token that no other one has. Strings and the stream only grow, so their final
 //! values show which writes have run, how often, and in which order.
 
+use crate::cells::CellCommand;
 use crate::resp::{Value, words};
 
 pub(crate) type Token = u32;
@@ -35,6 +36,7 @@ impl Key {
 pub(crate) enum Command {
     Get(Key),
     Append(Key, Token),
+    Cell(CellCommand),
     Push(Token),
     Pop,
     BlockingPop,
@@ -65,6 +67,7 @@ impl Command {
         match self {
             Command::Get(key) => format!("GET {}", key.name()),
             Command::Append(key, token) => format!("APPEND {} {}", key.name(), appended(token)),
+            Command::Cell(command) => command.line(),
             Command::Push(token) => format!("RPUSH free:queue {token}"),
             Command::Pop => "LPOP free:queue".to_owned(),
             Command::BlockingPop => "BLPOP free:queue 0.1".to_owned(),
@@ -93,17 +96,31 @@ impl Command {
         matches!(self, Command::Subscribe(_) | Command::Unsubscribe(_) | Command::Watch { .. })
     }
 
-    /// Whether the memory limit refuses it.
+    pub(crate) fn only_reads(self) -> bool {
+        matches!(self, Command::Get(_)) || matches!(self, Command::Cell(command) if command.only_reads())
+    }
+
+    pub(crate) fn changes_cell(self) -> bool {
+        matches!(self, Command::Cell(command) if !command.only_reads())
+    }
+
+    /// Whether the memory limit can refuse it.
     pub(crate) fn adds_data(self) -> bool {
-        matches!(self, Command::Append(..) | Command::Push(_) | Command::AddEntry(_))
+        match self {
+            Command::Cell(command) => command.token().is_some(),
+            _ => matches!(self, Command::Append(..) | Command::Push(_) | Command::AddEntry(_)),
+        }
     }
 
     /// The tokens that its reply shows.
     pub(crate) fn tokens_in(self, reply: &Value) -> Vec<Token> {
         match self {
-            Command::Pop | Command::BlockingPop | Command::ListQueue | Command::ReadGroup | Command::ListEntries => {
-                reply.texts().into_iter().filter_map(|text| text.parse().ok()).collect()
-            }
+            Command::Pop
+            | Command::BlockingPop
+            | Command::ListQueue
+            | Command::ReadGroup
+            | Command::ListEntries
+            | Command::Cell(_) => reply.texts().into_iter().filter_map(|text| text.parse().ok()).collect(),
             _ => Vec::new(),
         }
     }
@@ -140,7 +157,7 @@ impl Request {
     }
 
     pub(crate) fn only_reads(&self) -> bool {
-        self.commands.iter().all(|command| matches!(command, Command::Get(_)))
+        self.commands.iter().all(|command| command.only_reads())
     }
 
     /// What is sent for it. Each part has one reply.

@@ -6,10 +6,11 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_repl::testing::sim::{Settings, traced};
+use kv_repl::testing::sim::{Fault, Settings, traced};
 use kv_server::unstable::planted::{Mistake, PLANTED};
 use tracing::Level;
 
+use crate::cells::Tolerance;
 use crate::facts::Facts;
 use crate::history::History;
 use crate::model::Model;
@@ -69,11 +70,16 @@ pub(crate) fn begin(seed: u64, settings: &Settings) -> (Arc<Scene>, World) {
 
 fn simulate(seed: u64, settings: &Settings) -> Counts {
     let (scene, mut world) = begin(seed, settings);
-    let last = world.play(scenario::play(Arc::clone(&scene)));
+    let evicts = seed % 4 >= 2;
+    let last = world.play(scenario::play(Arc::clone(&scene), evicts));
 
     let history = scene.history.lock();
     let facts = Facts::of(&history, &last);
-    let positions_count = order::search(&Model { history: &history, facts: &facts, parks_pops: world.is_drop_in })
+    let early = world.cluster.time_tolerance();
+    let has_faults = Fault::ALL.iter().any(|fault| !settings.without.contains(fault));
+    let tolerance = Tolerance { early, late: if has_faults { Duration::MAX } else { early } };
+    let model = Model { history: &history, facts: &facts, parks_pops: world.is_drop_in, evicts, tolerance };
+    let positions_count = order::search(&model)
         .unwrap_or_else(|attempt| panic!("no order of the requests explains the replies\n{attempt}"));
 
     assert_eq!(world.buffered_bytes(), 0, "the buffers of clients that have left still count");

@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::NODES_COUNT;
+use crate::cells::CellCommand;
 use crate::clients::{self, Client};
 use crate::history::Operation;
 use crate::network::within;
@@ -17,10 +18,11 @@ use crate::scene::{Disturbance, Phase, Route, Scene};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Plays a run, and returns its last read.
-pub(crate) async fn play(scene: Arc<Scene>) -> Operation {
+/// Plays a run, and returns its last read. If it `evicts`, the memory limit removes keys
+/// with a TTL.
+pub(crate) async fn play(scene: Arc<Scene>, evicts: bool) -> Operation {
     tokio::spawn(Arc::clone(&scene.proxy).run());
-    set_up(&scene).await;
+    set_up(&scene, evicts).await;
 
     scene.phase.send_replace(Phase::Faults);
     scene.plan(within(scene.settings.faults_for), Disturbance::Upgrade);
@@ -36,20 +38,23 @@ pub(crate) async fn play(scene: Arc<Scene>) -> Operation {
     }
     let mut commands = Key::ALL.map(Command::Get).to_vec();
     commands.extend([Command::ListQueue, Command::ListEntries, Command::CountPending]);
+    commands.extend([CellCommand::Get, CellCommand::GetTtl, CellCommand::GetFields].map(Command::Cell));
     let last = insist(&scene, Request { form: Form::Transaction, commands }).await;
 
     scene.phase.send_replace(Phase::Read);
     tasks.join_all().await;
+    count_evictions(&scene).await;
     for node in 0..NODES_COUNT {
         await_departures(&scene, node).await;
     }
     last
 }
 
-async fn set_up(scene: &Scene) {
+async fn set_up(scene: &Scene, evicts: bool) {
     let mut lines = vec![
         "ACL SETUSER app on >secret +@all &* ~free:* ~guarded".to_owned(),
         "CONFIG SET maxmemory 64mb".to_owned(),
+        format!("CONFIG SET maxmemory-policy {}", if evicts { "volatile-lru" } else { "noeviction" }),
         "XGROUP CREATE free:stream workers 0 MKSTREAM".to_owned(),
     ];
     lines.extend(Key::ALL.map(|key| format!("SETRANGE {} {} ,", key.name(), key.first_bytes() - 1)));
@@ -99,6 +104,14 @@ async fn insist(scene: &Arc<Scene>, request: Request) -> Operation {
             return operation;
         }
         sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Counts the run if a node has evicted a key since its start.
+async fn count_evictions(scene: &Scene) {
+    let has_evicted = |info: &Value| !info.texts().concat().lines().any(|line| line == "evicted_keys:0");
+    if succeeds(scene, Route::Proxy, "INFO stats", has_evicted).await {
+        scene.count("evicting_runs");
     }
 }
 
