@@ -63,7 +63,7 @@ async fn answer(proxy: &Proxy, client: SocketAddr, request: Request<Incoming>) -
         },
         "/metrics" => {
             let is_ready = proxy.problem().await.is_none();
-            (StatusCode::OK, proxy.metrics.page(is_ready, proxy.budget.used_bytes()))
+            (StatusCode::OK, proxy.metrics.page(is_ready, proxy.buffered_bytes()))
         }
         _ => (StatusCode::NOT_FOUND, "not found; the endpoints are /livez, /readyz and /metrics\n".to_owned()),
     };

@@ -225,6 +225,11 @@ impl Proxy {
         self.ports.send_replace(by_shard);
     }
 
+    /// The memory that counts against [`Options::buffer_bytes_max`].
+    pub fn buffered_bytes(&self) -> usize {
+        self.budget.used_bytes()
+    }
+
     /// Takes no more requests. Each connection ends when those that it has taken are answered.
     pub fn stop(&self) {
         self.stopping.cancel();

@@ -12,6 +12,8 @@ pub enum Mistake {
     UnsubscribedBeforeOwnWrites,
     /// A subscription skips the message of an entry that a later read does not see yet.
     UncommittedMessageSkipped,
+    /// A buffer that is dropped still counts against the limit of all clients' buffers.
+    DroppedBufferCounts,
 
     // The executor.
     /// The replies of a round count although its entries were dropped.

@@ -72,6 +72,11 @@ impl SimulatedServer {
     pub fn buffered_bytes(&self) -> usize {
         self.node.buffers.bytes()
     }
+
+    /// Each buffer in that memory: its bytes, and whether its client is still connected.
+    pub fn buffers(&self) -> Vec<(usize, bool)> {
+        self.node.buffers.counted()
+    }
 }
 
 impl ClientStream for Box<dyn ClientStream> {

@@ -21,6 +21,7 @@ use super::loans::Loans;
 use super::reservations::Reservations;
 use crate::clients::connections::Connection;
 use crate::options::NodeOptions;
+use crate::planted::{self, Mistake};
 
 /// A connection that holds less is in no ledger, so ordinary requests touch nothing shared.
 const COUNTED_BYTES_MIN: usize = 32 << 10;
@@ -90,6 +91,18 @@ impl Buffers {
     /// The memory that connections hold, in both ledgers.
     pub(crate) fn bytes(&self) -> usize {
         self.unread_bytes() + self.requests.holders.lock().bytes
+    }
+
+    /// Each buffer that counts: its bytes, and whether its client is still connected.
+    #[cfg(feature = "testing")]
+    pub(crate) fn counted(&self) -> Vec<(usize, bool)> {
+        let mut counted = Vec::new();
+        for ledger in [&self.replies, &self.requests] {
+            for ((client, _), holder) in &ledger.holders.lock().by_id {
+                counted.push((holder.bytes, self.connections.get(*client).is_some()));
+            }
+        }
+        counted
     }
 
     /// The memory of the replies that wait for their clients.
@@ -246,7 +259,9 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.set(0);
+        if !planted::is(Mistake::DroppedBufferCounts) {
+            self.set(0);
+        }
     }
 }
 

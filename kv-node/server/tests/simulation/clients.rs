@@ -201,6 +201,7 @@ impl Client {
             12 => Request::plain(Command::Pop),
             13 => Request::plain(Command::BlockingPop),
             14 => Request::plain(Command::ReadGroup),
+            15 if fastrand::u8(..4) == 0 => Request::plain(Command::Echo),
             _ => Request::plain(self.draw_write()),
         }
     }

@@ -48,7 +48,9 @@ impl fmt::Display for Operation {
         write!(f, "sent at {:.6?}: {:?}", self.sent_at, self.request.form)?;
         for (command, reply) in self.steps() {
             match (command, reply) {
-                (Command::Get(_), Some(Value::Text(value))) => write!(f, " [{command:?} = {} bytes]", value.len()),
+                (Command::Get(_) | Command::Echo, Some(Value::Text(value))) => {
+                    write!(f, " [{command:?} = {} bytes]", value.len())
+                }
                 (_, Some(reply)) => write!(f, " [{command:?} = {reply:?}]"),
                 (_, None) => write!(f, " [{command:?}]"),
             }?;

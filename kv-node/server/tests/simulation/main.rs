@@ -59,13 +59,15 @@ const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- -
 /// How many seeds run by default.
 const SEEDS_COUNT: u64 = 8;
 /// What these seeds must meet. Otherwise a check would pass without having had anything to check.
-const COUNTED: &str = "direct proxied messages watched aborted denied full unknown restarts logged_reads evicting_runs";
+const COUNTED: &str =
+    "direct proxied messages watched aborted denied full unknown restarts logged_reads evicting_runs buffer_checks";
 
 /// Each mistake, and a seed that finds it. The tests on a [`steady`] cluster find the others.
-const PLANTED: [(Mistake, u64); 18] = [
+const PLANTED: [(Mistake, u64); 19] = [
     (Mistake::ReadWithoutBarrier, 5),
     (Mistake::UnsubscribedBeforeOwnWrites, 3),
     (Mistake::UncommittedMessageSkipped, 204),
+    (Mistake::DroppedBufferCounts, 1),
     (Mistake::DroppedRoundCounts, 18),
     (Mistake::CancelledJobRuns, 18),
     (Mistake::LargeReadLogged, 1),

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use crate::cells::{Cells, Tolerance};
 use crate::facts::Facts;
 use crate::history::{History, Operation};
-use crate::requests::{Command, Form, Key, Outcome, Token, appended};
+use crate::requests::{Command, ECHO_BYTES, Form, Key, Outcome, Token, appended};
 use crate::resp::Value;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -110,6 +110,7 @@ impl Model<'_> {
                 is_next && is(*length) && (key != Key::Watched || state.watchers.is_empty())
             }
             Command::Cell(_) => true,
+            Command::Echo => matches!(reply, Some(Value::Text(text)) if text.len() == ECHO_BYTES),
             Command::Push(token) => {
                 state.queue.push_back(token);
                 (0..=state.parked.len()).any(|returned_count| is(state.queue.len() + returned_count))

@@ -218,7 +218,7 @@ fn is_harmless(operation: &Operation) -> bool {
         step.0.only_reads()
             || matches!(
                 step,
-                (Command::Append(..) | Command::Unsubscribe(_), _)
+                (Command::Append(..) | Command::Echo | Command::Unsubscribe(_), _)
                     | (Command::ReadGroup, Some(_))
                     | (Command::Pop | Command::BlockingPop, Some(Value::Nil))
             )

@@ -8,6 +8,8 @@ use crate::resp::{Value, words};
 
 pub(crate) type Token = u32;
 
+pub(crate) const ECHO_BYTES: usize = 40 << 10;
+
 /// The key of a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key {
@@ -53,6 +55,8 @@ pub(crate) enum Command {
     Watch {
         has_absent_key: bool,
     },
+    /// Its request is large enough to count against the limit of the clients' buffers.
+    Echo,
     SetFull(bool),
     SetDenied(bool),
 }
@@ -81,6 +85,7 @@ impl Command {
             Command::Unsubscribe(_) => "UNSUBSCRIBE news".to_owned(),
             Command::Watch { has_absent_key: false } => "WATCH free:watched".to_owned(),
             Command::Watch { has_absent_key: true } => "WATCH free:watched free:absent".to_owned(),
+            Command::Echo => format!("ECHO {}", "x".repeat(ECHO_BYTES)),
             Command::SetFull(is_full) => format!("CONFIG SET maxmemory {}", if is_full { "1" } else { "64mb" }),
             Command::SetDenied(true) => "ACL SETUSER app resetkeys ~free:*".to_owned(),
             Command::SetDenied(false) => "ACL SETUSER app ~guarded".to_owned(),
@@ -93,7 +98,7 @@ impl Command {
 
     /// Whether a node answers it by itself.
     pub(crate) fn needs_no_quorum(self) -> bool {
-        matches!(self, Command::Subscribe(_) | Command::Unsubscribe(_) | Command::Watch { .. })
+        matches!(self, Command::Subscribe(_) | Command::Unsubscribe(_) | Command::Watch { .. } | Command::Echo)
     }
 
     pub(crate) fn only_reads(self) -> bool {

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use kv_node_proxy::{Arrival, Connected, Dialer, Options, Proxy};
 use kv_repl::testing::sim::{Fault, Settings};
@@ -72,6 +73,8 @@ pub(crate) struct Scene {
     pub(crate) phase: watch::Sender<Phase>,
     /// How many clients wait until the final state is read.
     pub(crate) waiting_count: AtomicU32,
+    /// How many clients the proxy serves.
+    pub(crate) relays_count: Arc<AtomicU32>,
     pub(crate) planned: Mutex<BTreeMap<Duration, Disturbance>>,
     /// The connections of the proxy to the nodes, the newest one last.
     pub(crate) links: Mutex<Vec<Cable>>,
@@ -102,6 +105,7 @@ impl Scene {
             proxy: Proxy::new(options, Links(scene.clone())),
             phase: watch::Sender::new(Phase::Setup),
             waiting_count: 0.into(),
+            relays_count: Arc::default(),
             planned: Mutex::default(),
             links: Mutex::default(),
             leaderless_at: Mutex::default(),
@@ -142,7 +146,10 @@ impl Scene {
         match route {
             Route::Proxy => {
                 let arrival = Arrival { address: name.to_owned(), ..Arrival::default() };
-                Socket::new(near, Some(tokio::spawn(Arc::clone(&self.proxy).serve(Box::new(far), arrival))))
+                let relay = Arc::clone(&self.proxy).serve(Box::new(far), arrival);
+                let count = Arc::clone(&self.relays_count);
+                count.fetch_add(1, Relaxed);
+                Socket::new(near, Some(tokio::spawn(relay.inspect(move |_| _ = count.fetch_sub(1, Relaxed)))))
             }
             Route::Node(node) => Socket::new(self.network.dial(node).unwrap_or(near), None),
         }

@@ -24,6 +24,7 @@ use tracing::debug;
 use crate::NODES_COUNT;
 use crate::logged::LoggedCopies;
 use crate::network::within;
+use crate::requests::ECHO_BYTES;
 use crate::scene::{Disturbance, Phase, Scene};
 use crate::system::{self, now};
 
@@ -31,6 +32,9 @@ use crate::system::{self, now};
 const TICK: Duration = Duration::from_millis(1);
 /// A leader holds other writes back for 20 ms, so some stalls spoil a round.
 const STALL_TIME_MAX: Duration = Duration::from_millis(40);
+
+/// A client has one pipeline under way, of at most five large requests. A buffer grows by doubling.
+const BUFFER_BYTES_MAX: usize = 2 * 5 * ECHO_BYTES;
 
 pub(crate) struct World {
     pub(crate) cluster: Cluster<NoClients>,
@@ -122,6 +126,22 @@ impl World {
             }
         }
         run_until_idle(&self.outside);
+        self.check_memory();
+    }
+
+    /// A check at the end alone would miss each peak, and all that a restart has cleared.
+    fn check_memory(&self) {
+        for (process, server) in &self.servers {
+            for (bytes, is_connected) in server.server.buffers() {
+                assert!(is_connected, "the buffer of a client that has left still counts\n{process:?}: {bytes} bytes");
+                assert!(bytes <= BUFFER_BYTES_MAX, "a buffer outgrows its pipeline\n{process:?}: {bytes} bytes");
+                self.scene.count("buffer_checks");
+            }
+        }
+
+        let bytes = self.scene.proxy.buffered_bytes();
+        let bytes_max = self.scene.relays_count.load(Relaxed) as usize * BUFFER_BYTES_MAX;
+        assert!(bytes <= bytes_max, "the proxy's buffers outgrow its clients\n{bytes} bytes, of at most {bytes_max}");
     }
 
     fn follow_phase(&mut self) {
