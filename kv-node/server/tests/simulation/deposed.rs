@@ -1,6 +1,6 @@
 //! A leader that was replaced without knowing it.
 //!
-//! Random runs seldom get here: any write that such a leader has taken keeps its scripts waiting.
+//! Random runs seldom get here: any write that such a leader has taken keeps its reads waiting.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::resp::Value;
 use crate::scene::Disturbance;
 use crate::steady::{NEAR, Routes, play};
 
-/// The reply of the old leader to a script that could write, but only reads.
-fn read_after_newer_write(mistake: Option<Mistake>) -> Value {
+/// The reply of the old leader to a request that reads the key.
+fn read_after_newer_write(mistake: Option<Mistake>, request: &'static str) -> Value {
     play(NEAR, move |scene, Routes { leader, follower }| async move {
         PLANTED.set(mistake);
         let mut old = scene.connect(leader, "client of the old leader");
@@ -24,13 +24,19 @@ fn read_after_newer_write(mistake: Option<Mistake>) -> Value {
         scene.plan(Duration::ZERO, Disturbance::AtLeader(Fault::Isolation));
         sleep(Duration::from_millis(1)).await;
         assert_eq!(other.ask("SET key new").await.expect("a new leader answers").texts(), ["OK"]);
-        old.ask("EVAL return(redis.call('GET',KEYS[1])) 1 key").await.expect("the old leader answers")
+        old.ask(request).await.expect("the old leader answers")
     })
 }
 
 #[test]
-fn a_script_on_a_deposed_leader_reads_no_old_value() {
-    let reply = read_after_newer_write(None);
-    assert!(matches!(reply, Value::Error(_)) || reply.texts() == ["new"], "{reply:?}");
-    assert_eq!(read_after_newer_write(Some(Mistake::ReadingRoundUnconfirmed)).texts(), ["old"]);
+fn a_deposed_leader_reads_no_old_value() {
+    for (request, mistake) in [
+        ("GET key", Mistake::ReadWithoutBarrier),
+        // It could write, but only reads.
+        ("EVAL return(redis.call('GET',KEYS[1])) 1 key", Mistake::ReadingRoundUnconfirmed),
+    ] {
+        let reply = read_after_newer_write(None, request);
+        assert!(matches!(reply, Value::Error(_)) || reply.texts() == ["new"], "{request}: {reply:?}");
+        assert_eq!(read_after_newer_write(Some(mistake), request).texts(), ["old"], "{request}");
+    }
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use kv_repl::testing::sim::Fault;
 use kv_server::unstable::planted::{Mistake, PLANTED};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use crate::NODES_COUNT;
 use crate::resp::{Socket, Value, words};
 use crate::scene::{Disturbance, Route};
-use crate::steady::{NEAR, Routes, play};
+use crate::steady::{NEAR, Routes, SYNC, play};
 use crate::system::now;
 
 const SET_BY_SCRIPT: &str = "EVAL return(redis.call('SET',KEYS[1],'value')) 1";
@@ -173,4 +174,114 @@ fn a_client_of_the_proxy_does_not_notice_that_only_the_leader_has_a_full_disk() 
             assert_eq!(signs(&mut filler, 1).await, "+");
         }
     });
+}
+
+/// Subscribes on the leader while only that has a message on its disk. Returns whether the client
+/// then reads the write that came with the message, and whether it gets the message.
+fn subscribe_before_commit(mistake: Option<Mistake>) -> (bool, bool) {
+    play(NEAR, move |scene, Routes { leader, .. }| async move {
+        PLANTED.set(mistake);
+        let [mut publisher, mut subscriber, mut reader] =
+            ["publisher", "subscriber", "reader"].map(|name| scene.connect(leader, name));
+        succeed(&mut publisher, "DEL done").await;
+        for node in (0..NODES_COUNT).filter(|node| Route::Node(*node) != leader) {
+            scene.plan(Duration::ZERO, Disturbance::AtNode(node, Fault::HungDisk));
+            sleep(ms(1)).await;
+        }
+
+        publisher.send_whole(&["MULTI", "SET done 1", "PUBLISH news done", "EXEC"].map(words));
+        sleep(2 * SYNC).await;
+        succeed(&mut subscriber, "SUBSCRIBE news").await;
+        let has_read = reader.ask("GET done").await.expect("the connection stays") != Value::Nil;
+
+        while reader.ask("GET done").await.expect("the connection stays").texts() != ["1"] {
+            sleep(ms(100)).await;
+        }
+        (has_read, timeout(ms(100), subscriber.next()).await.is_ok())
+    })
+}
+
+#[test]
+fn a_new_subscriber_gets_the_message_of_a_write_that_it_cannot_read_yet() {
+    assert_eq!(subscribe_before_commit(None), (false, true));
+    assert_eq!(subscribe_before_commit(Some(Mistake::UncommittedMessageSkipped)), (false, false));
+}
+
+/// How often a resume has lost a name that arrived while the write before it waited for a commit.
+fn lost_names_count(mistake: Option<Mistake>) -> usize {
+    play(NEAR, move |scene, Routes { leader, .. }| async move {
+        PLANTED.set(mistake);
+        let mut other = scene.connect(leader, "other");
+        let mut client = scene.connect(Route::Proxy, "client");
+        succeed(&mut client, "PING").await;
+        let mut lost_count = 0;
+
+        for (write_ms, name_ms) in (0..3).flat_map(|write_ms| (0..3).map(move |name_ms| (write_ms, name_ms))) {
+            let name = format!("name-{write_ms}-{name_ms}");
+            // The scene cuts some new links.
+            sleep(ms(50)).await;
+            // A session gathers late requests only after one has arrived behind a write.
+            for _ in 0..2 {
+                client.send_whole(&[words("INCR own")]);
+                sleep(ms(1)).await;
+            }
+            assert_eq!(signs(&mut client, 2).await, "++");
+            sleep(ms(10)).await;
+
+            other.send_whole(&[words("INCR other")]);
+            sleep(ms(write_ms)).await;
+            client.send_whole(&[words("INCR own")]);
+            sleep(ms(name_ms)).await;
+            client.send_whole(&[words(&format!("CLIENT SETNAME {name}"))]);
+            assert_eq!(signs(&mut other, 1).await + &signs(&mut client, 2).await, "+++");
+
+            scene.links.lock().last().expect("the client has a link").cut();
+            let reply = client.ask("CLIENT GETNAME").await.expect("the connection stays");
+            lost_count += usize::from(reply != Value::Text(name));
+        }
+        lost_count
+    })
+}
+
+#[test]
+fn a_setting_that_arrives_behind_a_waiting_write_survives_a_resume() {
+    assert_eq!(lost_names_count(None), 0);
+    assert!(lost_names_count(Some(Mistake::SettingJoinsBatch)) > 0, "no setting has met a waiting batch");
+}
+
+/// The replies to a write that is sent during the revocation of its permission, and then resumed.
+fn replies_around_revocation(mistake: Option<Mistake>) -> Vec<Value> {
+    play(NEAR, move |scene, Routes { leader, .. }| async move {
+        PLANTED.set(mistake);
+        let mut operator = scene.connect(leader, "operator");
+        let mut replies = Vec::new();
+
+        for offset_ms in 1..4 {
+            succeed(&mut operator, "ACL SETUSER ada on nopass ~* +@all").await;
+            let mut client = scene.connect(Route::Proxy, "client");
+            succeed(&mut client, "AUTH ada any").await;
+            // The scene cuts some new links.
+            sleep(ms(50)).await;
+            let cable = scene.links.lock().pop().expect("the client has a link");
+            cable.withhold_input();
+
+            operator.send_whole(&[words("ACL SETUSER ada resetkeys")]);
+            sleep(ms(offset_ms)).await;
+            client.send_whole(&[words("INCR count")]);
+            assert_eq!(signs(&mut operator, 1).await, "+");
+            sleep(ms(20)).await;
+            cable.cut();
+            replies.push(client.next().await.expect("the connection stays"));
+        }
+        replies
+    })
+}
+
+#[test]
+fn a_write_that_has_met_newer_rules_in_the_log_is_denied_after_a_resume() {
+    let is_denied = |reply: &Value| matches!(reply, Value::Error(error) if error.starts_with("NOPERM"));
+    let replies = replies_around_revocation(None);
+    assert!(replies.iter().all(is_denied), "{replies:?}");
+    let planted = replies_around_revocation(Some(Mistake::OtherRulesTakenForOutcome));
+    assert!(!planted.iter().all(is_denied), "no write has met the revocation in the log");
 }
