@@ -25,6 +25,7 @@ mod dormancy;
 mod facts;
 mod history;
 mod logged;
+mod mistakes;
 mod model;
 mod network;
 mod order;
@@ -62,31 +63,6 @@ const SEEDS_COUNT: u64 = 8;
 const COUNTED: &str =
     "direct proxied messages watched aborted denied full unknown restarts logged_reads evicting_runs buffer_checks";
 
-/// Each mistake, and a seed that finds it. The tests on a [`steady`] cluster find the others.
-const PLANTED: [(Mistake, u64); 19] = [
-    (Mistake::ReadWithoutBarrier, 5),
-    (Mistake::UnsubscribedBeforeOwnWrites, 3),
-    (Mistake::UncommittedMessageSkipped, 204),
-    (Mistake::DroppedBufferCounts, 1),
-    (Mistake::DroppedRoundCounts, 18),
-    (Mistake::CancelledJobRuns, 18),
-    (Mistake::LargeReadLogged, 1),
-    (Mistake::JobsForwarded, 2),
-    (Mistake::ChecksBeforeReceipt, 3),
-    (Mistake::FloorPassesReceipt, 48),
-    (Mistake::WriteBeforeAcknowledgment, 6),
-    (Mistake::SettingJoinsBatch, 94),
-    (Mistake::OpTakesPresentTerm, 3),
-    (Mistake::ResumedBeforeSettled, 8),
-    (Mistake::OutcomesReplacedByRequest, 8),
-    (Mistake::MissingOutcomesPassForNone, 18),
-    (Mistake::OtherRulesTakenForOutcome, 29),
-    (Mistake::ChecksBeforeOutcome, 3),
-    (Mistake::ReceiptsIgnored, 3),
-];
-/// A change of the server can change every run. The search then goes on with so many next seeds.
-const PLANTED_SEEDS_MAX: u64 = 300;
-
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 /// Whether anything in this process has panicked. A runtime would hide the panic of a task.
@@ -96,12 +72,6 @@ fn has_panicked() -> bool {
 
 fn number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
-}
-
-fn chosen_mistake() -> Option<Mistake> {
-    let name = env::var("KV_PLANTED").ok()?;
-    let found = PLANTED.into_iter().find(|(mistake, _)| format!("{mistake:?}") == name);
-    Some(found.unwrap_or_else(|| panic!("KV_PLANTED: there is no mistake {name}")).0)
 }
 
 fn settings_for(seed: u64) -> Settings {
@@ -145,30 +115,35 @@ fn run_here(seed: u64) -> Counts {
         }
     }));
     let create = |path| LineWriter::new(File::create(path).expect("KV_TRACE can be written"));
-    run::run(seed, settings_for(seed), chosen_mistake(), env::var_os("KV_TRACE").map(create))
+    run::run(seed, settings_for(seed), mistakes::chosen(), env::var_os("KV_TRACE").map(create))
 }
 
-/// Runs seeds on all processors, and adds up their counts. Fails with all seeds that have failed.
-fn run_seeds(seeds: impl Iterator<Item = u64> + Send) -> Counts {
+/// Calls `run` for each seed, on all processors.
+fn in_parallel(seeds: impl Iterator<Item = u64> + Send, run: impl Fn(u64) + Sync) {
     let waiting = Mutex::new(seeds);
-    let sum = Mutex::new(Counts::new());
-    let failures = Mutex::new(Vec::new());
     let work = || {
         while let Some(seed) = { waiting.lock().next() } {
-            match run_apart(seed, &settings_for(seed), chosen_mistake()) {
-                Ok(counts) => {
-                    for (name, count) in counts.into_iter().filter(|(name, _)| name != "transcript") {
-                        *sum.lock().entry(name).or_default() += count;
-                    }
-                }
-                Err(said) => failures.lock().push(failure(seed, &said)),
-            }
+            run(seed);
         }
     };
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(work);
         }
+    });
+}
+
+/// Adds up the counts of these seeds. Fails with all seeds that have failed.
+fn run_seeds(seeds: impl Iterator<Item = u64> + Send) -> Counts {
+    let sum = Mutex::new(Counts::new());
+    let failures = Mutex::new(Vec::new());
+    in_parallel(seeds, |seed| match run_apart(seed, &settings_for(seed), mistakes::chosen()) {
+        Ok(counts) => {
+            for (name, count) in counts.into_iter().filter(|(name, _)| name != "transcript") {
+                *sum.lock().entry(name).or_default() += count;
+            }
+        }
+        Err(said) => failures.lock().push(failure(seed, &said)),
     });
 
     let failures = failures.into_inner();
@@ -196,7 +171,7 @@ fn seeds_pass() {
     }
     if let Some(seed) = number("KV_SHRINK") {
         let found =
-            shrink(seed, &settings_for(seed), |seed, settings| run_apart(seed, settings, chosen_mistake()).err());
+            shrink(seed, &settings_for(seed), |seed, settings| run_apart(seed, settings, mistakes::chosen()).err());
         let Finding { seed, settings, said, .. } = found.expect("the seed fails");
         return println!("{said}again:   KV_SEED={seed} KV_SETTINGS=\"{settings}\" {COMMAND}");
     }
@@ -225,18 +200,4 @@ fn an_undisturbed_server_refuses_nothing_and_behaves_as_the_model() {
     let counts = run_apart(2, &settings, None).unwrap_or_else(|said| panic!("{said}"));
     assert!(counts["direct"] > 100 && counts["proxied"] > 100, "{counts:?}");
     assert_eq!(counts.get("refused").or(counts.get("unknown")), None, "{counts:?}");
-}
-
-#[test]
-#[expect(clippy::print_stdout, reason = "names the seed to record")]
-fn each_planted_mistake_is_found() {
-    for (mistake, first) in PLANTED {
-        let finds = |seed: &u64| run_apart(*seed, &settings_for(*seed), Some(mistake)).is_err();
-        let seed =
-            (first..first + PLANTED_SEEDS_MAX).find(finds).unwrap_or_else(|| panic!("{mistake:?} was not found"));
-        println!("seed {seed} finds {mistake:?}");
-
-        // The mistake must be the reason.
-        run_seeds([seed].into_iter());
-    }
 }
