@@ -8,8 +8,8 @@
 //!
 //! - A value changes only when all reads of it have their place.
 //! - A request that can harm no other one by being early is placed without trying alternatives.
-//! - A request that may never have run is placed only where another one needs it. Of several with
-//!   the same effect, one is tried.
+//! - A request that may never have run is placed only where another one needs it, or a later
+//!   one of its connection. Of several with the same effect, one is tried.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -39,6 +39,14 @@ struct Step {
 struct Position {
     counts: Vec<usize>,
     state: State,
+}
+
+/// A step that can be next, once so many steps of its connection are left out.
+struct Move<'a> {
+    connection: usize,
+    skipped: usize,
+    step: &'a Step,
+    next: Position,
 }
 
 struct Search<'a> {
@@ -122,7 +130,7 @@ impl<'a> Search<'a> {
                     {
                         return vec![next];
                     }
-                    Some(next) => moves.push((step, skipped, next)),
+                    Some(next) => moves.push(Move { connection, skipped, step, next }),
                     None if step.is_optional => {}
                     None => blocked.push(&step.operation),
                 }
@@ -132,17 +140,29 @@ impl<'a> Search<'a> {
             }
         }
 
-        moves.sort_by_key(|(step, skipped, _)| (step.is_optional, step.bound, *skipped));
+        moves.sort_by_key(|it| (it.step.is_optional, it.step.bound, it.skipped));
+        self.without_needless(position, moves, &blocked)
+    }
+
+    /// Drops the moves that can wait, unless a blocked operation may need them.
+    fn without_needless(&self, position: &Position, moves: Vec<Move<'_>>, blocked: &[&Operation]) -> Vec<Position> {
+        let State { cells, is_full, .. } = position.state;
+        let optional: Vec<_> = moves.iter().map(|it| it.step).filter(|step| step.can_wait).collect();
         let mut states = HashSet::new();
-        let is_full = position.state.is_full;
-        let optional: Vec<_> = moves.iter().filter(|(step, ..)| step.can_wait).map(|(step, ..)| *step).collect();
-        moves.retain(|(step, _, next)| {
-            let mends_cells = |other| self.mends_cells([position.state.cells, next.state.cells], other, &optional);
-            let is_needed =
-                || blocked.iter().any(|other| may_unblock(&step.operation, other, is_full) || mends_cells(other));
-            !step.can_wait || is_needed() && states.insert(next.state.clone())
-        });
-        moves.into_iter().map(|(.., next)| next).collect()
+        let mut needed = Vec::new();
+        for Move { connection, skipped, step, next } in moves.iter().filter(|it| it.step.can_wait) {
+            let helps = |other: &&Operation| {
+                may_unblock(&step.operation, other, is_full)
+                    || self.mends_cells([cells, next.state.cells], other, &optional)
+            };
+            if blocked.iter().any(helps) && states.insert(&next.state) {
+                needed.push((*connection, *skipped));
+            }
+        }
+
+        // The steps before a needed one cannot be placed later, so they are tried now.
+        let is_due = |it: &Move<'_>| needed.iter().any(|later| later.0 == it.connection && later.1 >= it.skipped);
+        moves.into_iter().filter(|it| !it.step.can_wait || is_due(it)).map(|it| it.next).collect()
     }
 
     /// Whether a change of the cells gives an operation its replies: by itself, or together with
