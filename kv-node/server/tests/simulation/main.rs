@@ -60,8 +60,10 @@ const COMMAND: &str = "cargo test -p kv-server --test simulation seeds_pass -- -
 /// How many seeds run by default.
 const SEEDS_COUNT: u64 = 8;
 /// What these seeds must meet. Otherwise a check would pass without having had anything to check.
-const COUNTED: &str =
-    "direct proxied messages watched aborted denied full unknown restarts logged_reads evicting_runs buffer_checks";
+const COUNTED: &str = "direct proxied messages watched aborted denied full unknown restarts logged_reads buffer_checks";
+/// What only some runs meet, and so many seeds must.
+const COUNTED_IN_MANY: (&str, u64) =
+    ("evicting_runs closed_for_replies closed_for_room closed_for_messages closed_for_permissions", 1000);
 
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
@@ -179,8 +181,10 @@ fn seeds_pass() {
     let seeds_count = number("KV_SEEDS").unwrap_or(SEEDS_COUNT);
     let counts = run_seeds(1..=seeds_count);
     println!("{seeds_count} seeds: {}", show(&counts));
-    for name in COUNTED.split_whitespace() {
-        assert!(seeds_count < SEEDS_COUNT || counts.get(name) > Some(&0), "no run has counted any {name}");
+    for (names, seeds_min) in [(COUNTED, SEEDS_COUNT), COUNTED_IN_MANY] {
+        for name in names.split_whitespace() {
+            assert!(seeds_count < seeds_min || counts.get(name) > Some(&0), "no run has counted any {name}");
+        }
     }
 }
 
