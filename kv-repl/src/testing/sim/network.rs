@@ -36,7 +36,6 @@ pub(super) struct Network {
     /// Messages that arrive when their receiver next becomes the leader. Replies among them answer
     /// requests of an earlier term.
     pub(super) outdated: Vec<QueuedMessage>,
-    pub(super) largest_entry_bytes: usize,
 }
 
 impl Network {
@@ -53,7 +52,6 @@ impl Network {
             queues_at_cuts: seed % 3 == 1,
             queued: Vec::new(),
             outdated: Vec::new(),
-            largest_entry_bytes: 0,
         }
     }
 }
@@ -110,10 +108,6 @@ impl<W: Workload> Simulation<W> {
     fn transmit_or_lose(&mut self, from: usize, me: Member, to: NodeId, message: Message) {
         let to = to.get() as usize - 1;
         self.report.messages += 1;
-        if let Message::AppendEntries(append) = &message {
-            let sizes = append.entries.iter().map(|entry| entry.payload().len());
-            self.network.largest_entry_bytes = sizes.fold(self.network.largest_entry_bytes, usize::max);
-        }
 
         // Raft copes with any network. Programs count on their connection, which delivers each
         // message once unless it ends.

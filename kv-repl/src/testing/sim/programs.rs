@@ -63,11 +63,6 @@ impl<W: Workload> Cluster<W> {
         trace::set_context(now, None);
         result
     }
-
-    /// The size of the largest entry that any leader has sent so far.
-    pub fn largest_entry_bytes(&self) -> usize {
-        self.0.network.largest_entry_bytes
-    }
 }
 
 impl Process {
