@@ -21,7 +21,7 @@ const SEEDS_PER_FIND: [(Mistake, u64); 15] = [
     (Mistake::LargeReadLogged, 2),
     (Mistake::JobsForwarded, 2),
     (Mistake::ChecksBeforeReceipt, 3),
-    (Mistake::FloorPassesReceipt, 14),
+    (Mistake::FloorPassesReceipt, 15),
     (Mistake::WriteBeforeAcknowledgment, 3),
     (Mistake::OpTakesPresentTerm, 4),
     (Mistake::ResumedBeforeSettled, 3),
