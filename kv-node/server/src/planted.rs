@@ -22,6 +22,8 @@ pub enum Mistake {
     ReadingRoundUnconfirmed,
     /// A job still runs after it was cancelled.
     CancelledJobRuns,
+    /// A cancellation ends under a lock that was granted before it arrived, and may have lapsed.
+    CancelledUnderOlderLock,
     /// The reply to a read beside a job enters the log, whatever its size.
     LargeReadLogged,
 

@@ -192,7 +192,7 @@ impl<'a, W: Waits> Rounds<'a, W> {
             }
         };
         queues.take_arrivals();
-        queues.cancel(lock.term());
+        queues.cancel(lock.term(), lock.granted_at());
         let (state, applied) = replica.local(|store, applied| (store.fork(), applied));
         let mut tip = Tip::new(state, applied, lock.stamp_ms());
         tip.skips_sums = true;

@@ -15,7 +15,7 @@ use super::Waits;
 use super::draft::Draft;
 use crate::clients::attachment::Departure;
 use crate::jobs::{Address, Done, Job, LockNotice, Order, Orders, Rest, RunAt};
-use crate::planted::{self, Mistake};
+use crate::planted::{self, Mistake, rule};
 
 /// What is kept of a job whose round did not count, so that it need not run again.
 pub(super) enum Kept {
@@ -205,9 +205,13 @@ impl Queues {
         }
     }
 
-    /// Carries out the cancellations that wait. The whole log of `term` must be committed.
-    pub(super) fn cancel(&mut self, term: Term) {
-        let cancelling = self.at_log_end.iter().filter(|task| task.jobs().is_empty());
+    /// Carries out the cancellations that had arrived when the log was locked, at `locked_at`. The
+    /// whole log of `term` was committed then.
+    pub(super) fn cancel(&mut self, term: Term, locked_at: Instant) {
+        // The lock may have lapsed since, so that ops of the owner of a later one are under way.
+        let is_due =
+            |task: &Task| task.jobs().is_empty() && rule(Mistake::CancelledUnderOlderLock, task.arrived <= locked_at);
+        let cancelling = self.at_log_end.iter().filter(|task| is_due(task));
         let ids: BTreeSet<ReceiptId> = cancelling.filter_map(Task::receipts).collect();
         if ids.is_empty() {
             return;
@@ -216,7 +220,8 @@ impl Queues {
         let is_cancelled = |owner| owners.contains(&owner);
         for task in std::mem::take(&mut self.at_log_end) {
             let ends = task.receipts().is_some_and(|id| ids.contains(&id) || id.owner().is_some_and(is_cancelled));
-            if ends && (task.jobs().is_empty() || !planted::is(Mistake::CancelledJobRuns)) {
+            let may_end = if task.jobs().is_empty() { is_due(&task) } else { !planted::is(Mistake::CancelledJobRuns) };
+            if ends && may_end {
                 task.end(Rest::NotExecuted);
             } else {
                 self.at_log_end.push_back(task);

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use crate::NODES_COUNT;
 use crate::resp::{Socket, Value, words};
 use crate::scene::{Disturbance, Route};
-use crate::steady::{NEAR, Routes, SYNC, play};
+use crate::steady::{NEAR, Routes, SLOW_SYNC, SYNC, play, play_with_slow_disks};
 use crate::system::now;
 
 const SET_BY_SCRIPT: &str = "EVAL return(redis.call('SET',KEYS[1],'value')) 1";
@@ -284,4 +284,36 @@ fn a_write_that_has_met_newer_rules_in_the_log_is_denied_after_a_resume() {
     assert!(replies.iter().all(is_denied), "{replies:?}");
     let planted = replies_around_revocation(Some(Mistake::OtherRulesTakenForOutcome));
     assert!(!planted.iter().all(is_denied), "no write has met the revocation in the log");
+}
+
+/// The reply to an increment that is resumed before its commit, while the executor has yet to
+/// notice that it was granted a lock, and that this has lapsed.
+fn increment_behind_lapsed_lock(mistake: Option<Mistake>) -> Value {
+    play_with_slow_disks(move |scene, Routes { leader, .. }| async move {
+        PLANTED.set(mistake);
+        let [mut writer, mut scripter] = ["writer", "scripter"].map(|name| scene.connect(leader, name));
+        let mut client = scene.connect(Route::Proxy, "client");
+        succeed(&mut client, "PING").await;
+        // The scene cuts some new links.
+        sleep(3 * SLOW_SYNC).await;
+
+        // The lock is granted after the commit of this write, and lapses 20 ms later.
+        writer.send_whole(&[words("INCR other")]);
+        scripter.send_whole(&[words(&format!("{SET_BY_SCRIPT} key"))]);
+        sleep(ms(1)).await;
+        // The executor goes on between the resume and the commit of the increment.
+        scene.stall_executors(2 * SLOW_SYNC + ms(20));
+        sleep(SLOW_SYNC + ms(25)).await;
+
+        client.send_whole(&[words("INCR count")]);
+        sleep(ms(1)).await;
+        scene.links.lock().last().expect("the client has a link").cut();
+        client.next().await.expect("the connection stays")
+    })
+}
+
+#[test]
+fn a_write_runs_once_although_its_resume_meets_a_lock_that_has_lapsed() {
+    assert_eq!(increment_behind_lapsed_lock(None), Value::Number(1));
+    assert_eq!(increment_behind_lapsed_lock(Some(Mistake::CancelledUnderOlderLock)), Value::Number(2));
 }

@@ -11,6 +11,8 @@ use crate::scenario::{await_proxy, succeeds};
 use crate::scene::{Route, Scene};
 
 pub(crate) const SYNC: Duration = Duration::from_millis(2);
+/// A client can resume during such a sync.
+pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(50);
 /// A delay of messages that is nothing beside a sync.
 pub(crate) const NEAR: Duration = Duration::from_micros(5);
 
@@ -37,7 +39,14 @@ pub(crate) fn play_seed<F>(
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    play_with(seed, Settings::default(), delay, clients)
+    play_with(seed, Settings::default(), (delay, SYNC), clients)
+}
+
+pub(crate) fn play_with_slow_disks<F>(clients: impl FnOnce(Arc<Scene>, Routes) -> F + Send + 'static) -> F::Output
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    play_with(2, Settings::default(), (NEAR, SLOW_SYNC), clients)
 }
 
 /// One node has the previous release until the clients plan its upgrade.
@@ -47,13 +56,13 @@ where
 {
     let mut settings = Settings::default();
     settings.versions = true;
-    play_with(2, settings, NEAR, clients)
+    play_with(2, settings, (NEAR, SYNC), clients)
 }
 
 fn play_with<F>(
     seed: u64,
     settings: Settings,
-    delay: Duration,
+    (delay, sync): (Duration, Duration),
     clients: impl FnOnce(Arc<Scene>, Routes) -> F + Send + 'static,
 ) -> F::Output
 where
@@ -61,7 +70,7 @@ where
 {
     on_own_thread(move || {
         let (scene, mut world) = begin(seed, &settings);
-        world.fix_times(delay, SYNC);
+        world.fix_times(delay, sync);
         world.play(async move {
             tokio::spawn(Arc::clone(&scene.proxy).run());
             await_proxy(&scene).await;
