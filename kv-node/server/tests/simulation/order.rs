@@ -147,12 +147,13 @@ impl<'a> Search<'a> {
     /// Drops the moves that can wait, unless a blocked operation may need them.
     fn without_needless(&self, position: &Position, moves: Vec<Move<'_>>, blocked: &[&Operation]) -> Vec<Position> {
         let State { cells, is_full, .. } = position.state;
+        let lacks_victim = self.model.evicts && is_full && !cells.may_have_victim;
         let optional: Vec<_> = moves.iter().map(|it| it.step).filter(|step| step.can_wait).collect();
         let mut states = HashSet::new();
         let mut needed = Vec::new();
         for Move { connection, skipped, step, next } in moves.iter().filter(|it| it.step.can_wait) {
             let helps = |other: &&Operation| {
-                may_unblock(&step.operation, other, is_full)
+                may_unblock(&step.operation, other, lacks_victim)
                     || self.mends_cells([cells, next.state.cells], other, &optional)
             };
             if blocked.iter().any(helps) && states.insert(&next.state) {
@@ -247,7 +248,7 @@ fn is_harmless(operation: &Operation) -> bool {
 }
 
 /// Whether an operation changes anything that another one depends on.
-fn may_unblock(operation: &Operation, other: &Operation, is_full: bool) -> bool {
+fn may_unblock(operation: &Operation, other: &Operation, lacks_victim: bool) -> bool {
     use Command::{BlockingPop, Cell, CountPending, ListQueue, Pop, Push, ReadGroup, SetDenied, SetFull};
 
     let do_meet = |pair: (Command, Command)| match pair {
@@ -255,7 +256,9 @@ fn may_unblock(operation: &Operation, other: &Operation, is_full: bool) -> bool 
         (ReadGroup, ReadGroup | CountPending) => true,
         (SetFull(_), other) => other.adds_data() || matches!(other, Cell(_)),
         // A key with a TTL is evicted instead of refusing a write.
-        (Cell(CellCommand::Set { ttl: Some(_), .. } | CellCommand::Prolong), other) => is_full && other.adds_data(),
+        (Cell(CellCommand::Set { ttl: Some(_), .. } | CellCommand::Prolong), other) => {
+            lacks_victim && other.adds_data()
+        }
         (SetDenied(_), other) => other.key() == Some(Key::Guarded),
         _ => false,
     };
