@@ -210,8 +210,8 @@ const LAYERS: [(&str, &str); 3] = [
     ),
     (
         "kv-repl/src",
-        "planted system text types message codec raft transport driver groups store topics collections json \
-         blocking concurrency testing unstable guides",
+        "backoff planted system text types message codec raft transport driver groups store topics collections \
+         json blocking concurrency testing unstable guides",
     ),
     (
         "kv-node/server/src",

@@ -18,6 +18,7 @@ use tracing::{debug, info};
 
 use super::Task;
 use super::reach::{SURVEY_INTERVAL, Verdict};
+use crate::backoff::Backoff;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::raft::{Cause, Options, Role};
 use crate::types::{Member, NodeId};
@@ -32,11 +33,15 @@ pub(super) struct Balance {
     /// How long leadership and connections must be unchanged before the first transfer.
     pause_min: Duration,
     /// The same for the next transfer.
-    pause: Duration,
+    backoff: Backoff,
     transferred_at: Duration,
     due_at: Duration,
     /// The voters among which this node was handed its leadership, while it keeps it.
     pinned_among: Option<Vec<Member>>,
+}
+
+fn backoff_from(pause_min: Duration) -> Backoff {
+    Backoff::new(pause_min, PAUSE_MAX.max(pause_min))
 }
 
 impl Balance {
@@ -48,7 +53,7 @@ impl Balance {
         let pause = options.bounded().election_timeout_max.mul_f64(2.0 + f64::from((place >> 32) as u8) / 128.0);
         let transferred_at = Duration::ZERO;
         let due_at = Duration::ZERO;
-        Balance { place, pause_min: pause, pause, transferred_at, due_at, pinned_among: None }
+        Balance { place, pause_min: pause, backoff: backoff_from(pause), transferred_at, due_at, pinned_among: None }
     }
 
     /// The preferred one of these voters, which are in the order of their ids.
@@ -85,15 +90,16 @@ impl Balance {
     /// A transfer has begun. If it fails, or the preferred leader does not last, the next one waits
     /// longer.
     fn transferred(&mut self, now: Duration) {
-        (self.transferred_at, self.pause) = (now, (self.pause * 2).min(PAUSE_MAX).max(self.pause_min));
+        self.transferred_at = now;
+        self.backoff.advance();
         self.postpone(now);
     }
 
     fn postpone(&mut self, now: Duration) {
         if now >= self.transferred_at + PAUSE_MAX * 2 {
-            self.pause = self.pause_min;
+            self.backoff = backoff_from(self.pause_min);
         }
-        self.due_at = now + self.pause;
+        self.due_at = now + self.backoff.pause();
     }
 }
 

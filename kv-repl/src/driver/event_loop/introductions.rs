@@ -9,6 +9,7 @@ use tracing::{error, info, warn};
 
 use super::Task;
 use super::disk_check::{DiskCheck, Verdict};
+use crate::backoff::Backoff;
 use crate::driver::config::ReplicaConfig;
 use crate::driver::state::epochs::{self, Epoch, LastEpochs};
 use crate::driver::state::node_state::NodeState;
@@ -17,8 +18,8 @@ use crate::driver::workers::log_writer::{GiveUpReason, LogTask};
 use crate::message::{Introduce, IntroduceReply, Message, Proposal};
 use crate::types::{Configuration, Entry, Levels, Member, kind};
 
-/// The first pause before a question or an epoch entry is repeated. It doubles up to the maximum.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The pauses before a question is repeated. An epoch entry always waits for the longest one.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), RETRY_PAUSE_MAX);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The feature levels and epochs of all members, as far as this node knows them.
@@ -40,7 +41,7 @@ pub(crate) struct Introductions {
     is_short: bool,
     short: BTreeSet<Member>,
     ask_at: Option<Duration>,
-    pause: Duration,
+    backoff: Backoff,
     tell_at: Duration,
     /// When the next epoch begins, if commands have been executed since. `commands` is their number
     /// when the present epoch began.
@@ -86,7 +87,7 @@ impl Introductions {
             is_short: false,
             short: BTreeSet::new(),
             ask_at: None,
-            pause: RETRY_PAUSE,
+            backoff: RETRY,
             tell_at: Duration::ZERO,
             renew_at: None,
             renew_every: config.epoch_interval,
@@ -109,7 +110,8 @@ impl Introductions {
         let levels = Levels { replication: level_max, machine: 0 };
         let token = self.token.wrapping_add(connection);
         self.peers.insert(peer, Peer { token, levels, knows_short: false, has_asked: false });
-        (self.ask_at, self.pause) = (Some(now), RETRY_PAUSE);
+        self.ask_at = Some(now);
+        self.backoff = RETRY;
     }
 
     pub(crate) fn disconnected(&mut self, peer: Member) {
@@ -175,8 +177,8 @@ impl Introductions {
             .filter(|(_, peer)| peer.levels.machine == 0 || !self.is_accepted())
             .map(|(member, peer)| (*member, self.question(peer.token)))
             .collect();
-        self.ask_at = (!asked.is_empty()).then_some(now + self.pause);
-        self.pause = (self.pause * 2).min(RETRY_PAUSE_MAX);
+        let pause = self.backoff.advance();
+        self.ask_at = (!asked.is_empty()).then_some(now + pause);
         asked
     }
 

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use tracing::{debug, info};
 
 use super::Task;
+use crate::backoff::Backoff;
 use crate::driver::error::LevelError;
 use crate::driver::floor;
 use crate::driver::readiness::LevelRise;
@@ -19,10 +20,8 @@ use crate::driver::traits::{LogReader, StateMachine};
 use crate::raft::Role;
 use crate::types::{Levels, Member, NodeId};
 
-/// A change is refused until the one before it is committed, so the first pause is short. It
-/// doubles up to the maximum.
-const RETRY_PAUSE: Duration = Duration::from_millis(2);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// A change is refused until the one before it is committed, so the first pause is short.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
 
 /// When the leader checks whether it can raise the level.
 pub(crate) struct Raising {
@@ -38,7 +37,7 @@ pub(crate) struct Raising {
     /// The callers that wait until the connected members have reported their levels.
     requests: Vec<oneshot::Sender<Result<Levels, LevelError>>>,
     look_at: Duration,
-    pause: Duration,
+    backoff: Backoff,
     /// The lowest level that peers must support.
     spoken: u16,
 }
@@ -52,7 +51,7 @@ impl Raising {
             has_floor: false,
             requests: Vec::new(),
             look_at: Duration::ZERO,
-            pause: RETRY_PAUSE,
+            backoff: RETRY,
             spoken: 0,
         }
     }
@@ -131,8 +130,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.level_deadline().is_none_or(|at| now < at) {
             return;
         }
-        self.raising.look_at = now + self.raising.pause;
-        self.raising.pause = (2 * self.raising.pause).min(RETRY_PAUSE_MAX);
+        self.raising.look_at = now + self.raising.backoff.advance();
         let Some(levels) = self.next_levels() else { return };
         let lifts_machine = self.raft.configuration().levels().machine < self.raising.floor.machine;
         if lifts_machine && !floor::keeps_all_data(&self.shared, self.raft.term()) {
@@ -142,7 +140,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let target = self.raft.configuration().with_levels(levels);
         match self.raft.change_membership(now, &target) {
             Ok(_) => {
-                (self.raising.look_at, self.raising.pause) = (now + RETRY_PAUSE, RETRY_PAUSE);
+                self.raising.look_at = now + RETRY.pause();
+                self.raising.backoff = RETRY;
                 info!(%levels, "raising the feature level of the cluster");
             }
             Err(error) => debug!(%error, "could not raise the feature level"),

@@ -23,6 +23,7 @@ use kv_wal::unstable::take_within;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use crate::backoff::Backoff;
 use crate::driver::caller::{self, Caller};
 use crate::driver::shared::Answer;
 use crate::driver::state::replicated::{SessionCommand, session_payload};
@@ -37,7 +38,7 @@ const WINDOW_BYTES: usize = 8 << 20;
 const WINDOW_COMMANDS: usize = 64 << 10;
 /// Without any answer, commands are sent again after this time, which then doubles each time.
 const RESEND_WAIT: Duration = Duration::from_secs(1);
-const RESEND_WAIT_MAX: Duration = Duration::from_secs(30);
+const RESEND: Backoff = Backoff::new(RESEND_WAIT, Duration::from_secs(30));
 /// Every entry after a gap shows it, but sending again once repairs it. So gaps within this time
 /// are ignored.
 const GAP_RESEND_PAUSE: Duration = Duration::from_millis(50);
@@ -143,7 +144,7 @@ pub(crate) struct Origin {
     /// The leader that `next_sent` refers to.
     target: Option<(NodeId, Term)>,
     resend_at: Duration,
-    resend_wait: Duration,
+    resend: Backoff,
     gap_resent_at: Option<Duration>,
 }
 
@@ -162,7 +163,7 @@ impl Origin {
             next_new: 1,
             target: None,
             resend_at: Duration::ZERO,
-            resend_wait: RESEND_WAIT,
+            resend: RESEND,
             gap_resent_at: None,
         }
     }
@@ -235,8 +236,8 @@ impl Origin {
         }
         self.first = next;
         self.next_sent = self.next_sent.max(next);
-        self.resend_wait = RESEND_WAIT;
-        self.resend_at = now + self.resend_wait;
+        self.resend = RESEND;
+        self.resend_at = now + self.resend.pause();
     }
 
     /// Sets the leader. If it has changed, sending begins again.
@@ -256,7 +257,7 @@ impl Origin {
         }
         self.next_sent = self.first;
         self.session_asked = None;
-        self.resend_at = now + self.resend_wait;
+        self.resend_at = now + self.resend.pause();
         self.drop_abandoned();
     }
 
@@ -287,7 +288,7 @@ impl Origin {
     /// Sends again if nothing was answered for a long time: a message was probably lost.
     pub(crate) fn resend_if_stuck(&mut self, now: Duration) {
         if !self.unanswered.is_empty() && now >= self.resend_at {
-            self.resend_wait = (self.resend_wait * 2).min(RESEND_WAIT_MAX);
+            self.resend.advance();
             self.send_again(now);
         }
     }
@@ -327,7 +328,7 @@ impl Origin {
     /// Notes that this many more commands were sent. Returns how many of them had been sent before.
     pub(crate) fn sent(&mut self, now: Duration, count: usize) -> u64 {
         if self.next_sent == self.first {
-            self.resend_at = now + self.resend_wait;
+            self.resend_at = now + self.resend.pause();
         }
         let again = self.next_new.saturating_sub(self.next_sent).min(count as u64);
         self.next_sent += count as u64;

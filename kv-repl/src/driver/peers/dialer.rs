@@ -21,6 +21,7 @@ use super::handshake::{Relation, answer_in, waits_to_be_let_in};
 use super::problems::ProblemLog;
 use super::route::{Announced, Route};
 use super::sending::send_frames;
+use crate::backoff::Backoff;
 use crate::codec::pieces::LongMessages;
 use crate::codec::{Frame, FrameCodec, Hello, WireError};
 use crate::driver::status::PeerProblem;
@@ -28,9 +29,8 @@ use crate::transport::any::AnyStream;
 use crate::transport::mismatch::Mismatch;
 use crate::types::{Member, NodeId};
 
-/// The pause between attempts doubles from `REDIAL_WAIT` up to this. A greeting from any peer ends
-/// it.
-const REDIAL_WAIT_MAX: Duration = Duration::from_millis(500);
+/// The pauses between attempts. A greeting from any peer ends one, but not before `REDIAL_WAIT`.
+const REDIAL: Backoff = Backoff::new(REDIAL_WAIT, Duration::from_millis(500));
 /// Most frames that wait for a peer. Further ones are dropped, as if the network had lost them.
 pub(crate) const QUEUE_FRAMES: usize = 1024;
 /// The number of frames that are written before a flush.
@@ -108,7 +108,7 @@ struct Dialer {
 
 impl Dialer {
     async fn run(mut self) {
-        let mut wait = REDIAL_WAIT;
+        let mut backoff = REDIAL;
         let context = self.context.clone();
         let mut was_brief = false;
         loop {
@@ -123,7 +123,7 @@ impl Dialer {
             if let Some((peer, at)) = greeted {
                 was_brief = at.elapsed() < BRIEF;
                 if !matches!(ended, Ended::Refused(_)) {
-                    wait = REDIAL_WAIT;
+                    backoff = REDIAL;
                 }
                 self.context.tell(PeerEvent::Disconnected { peer }).await;
             }
@@ -149,8 +149,7 @@ impl Dialer {
             }
             sleep(REDIAL_WAIT).await;
             // Until the pause is over or any peer greets.
-            let _ = timeout(wait - REDIAL_WAIT, arrival).await;
-            wait = (wait * 2).min(REDIAL_WAIT_MAX);
+            let _ = timeout(backoff.advance() - REDIAL_WAIT, arrival).await;
         }
     }
 

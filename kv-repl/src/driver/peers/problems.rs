@@ -10,11 +10,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::backoff::Backoff;
 use crate::types::NodeId;
 
 /// A repeated problem is logged again after this pause. The pause then doubles up to the maximum.
 const PAUSE: Duration = Duration::from_secs(60);
-const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
+const LOGGING: Backoff = Backoff::new(PAUSE, Duration::from_secs(60 * 60));
 /// Different problems that are logged at once within a pause.
 const DIFFERENT_MAX: usize = 4;
 /// Peers that are counted separately. All others are counted together.
@@ -28,7 +29,7 @@ pub(crate) struct ProblemLog {
     /// Problems since the last log line.
     left_out: u64,
     /// Start and length of the current pause.
-    pause: Option<(Instant, Duration)>,
+    pause: Option<(Instant, Backoff)>,
 }
 
 impl ProblemLog {
@@ -36,10 +37,10 @@ impl ProblemLog {
     /// line.
     pub(crate) fn note(&mut self, problem: &str) -> Option<u64> {
         let now = Instant::now();
-        let is_over = self.pause.is_none_or(|(began, pause)| now.duration_since(began) >= pause);
+        let is_over = self.pause.is_none_or(|(began, backoff)| now.duration_since(began) >= backoff.pause());
         let is_new = !self.logged.iter().any(|logged| logged == problem) && self.logged.len() < DIFFERENT_MAX;
         if is_over {
-            let next = self.pause.map_or(PAUSE, |(_, pause)| (pause * 2).min(PAUSE_MAX));
+            let next = self.pause.map_or(LOGGING, |(_, backoff)| backoff.after(1));
             self.pause = Some((now, next));
             self.logged.clear();
         } else if !is_new {

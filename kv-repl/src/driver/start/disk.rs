@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
+use crate::backoff::Backoff;
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::reserve::Reserve;
 use crate::driver::config::ReplicaConfig;
@@ -32,8 +33,8 @@ use crate::types::Index;
 
 /// The pause between two measurements.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The longest pause between two checkpoints on a full disk.
-const SAVING_PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The pauses between two checkpoints on a full disk.
+const SAVING: Backoff = Backoff::new(PAUSE, Duration::from_secs(3600));
 /// What a file system may need for a segment beside its bytes.
 const AROUND_SEGMENT_BYTES: u64 = 1 << 20;
 
@@ -138,7 +139,7 @@ pub(super) async fn watch<S: StateMachine>(
 #[derive(Default)]
 struct Savings {
     /// When the next one is due, and the pause before it. `None` while the disk has room.
-    next: Option<(Instant, Duration)>,
+    next: Option<(Instant, Backoff)>,
     /// The room that the node needed at the last one.
     needed_bytes: u64,
 }
@@ -149,16 +150,16 @@ impl Savings {
             self.next = None;
             return false;
         }
-        let pause = match self.next {
-            Some((at, pause)) if needed_bytes >= self.needed_bytes => {
+        let backoff = match self.next {
+            Some((at, backoff)) if needed_bytes >= self.needed_bytes => {
                 if now < at {
                     return false;
                 }
-                (pause * 2).min(SAVING_PAUSE_MAX)
+                backoff.after(1)
             }
-            _ => PAUSE,
+            _ => SAVING,
         };
-        self.next = Some((now + pause, pause));
+        self.next = Some((now + backoff.pause(), backoff));
         self.needed_bytes = needed_bytes;
         true
     }

@@ -23,6 +23,7 @@ use tracing::{info, warn};
 use self::bounds::{Bounds, Clocks};
 pub(super) use self::stamps::Reading;
 use self::stamps::Stamps;
+use crate::backoff::Backoff;
 use crate::driver::event_loop::Task;
 use crate::driver::ownership::Ownership;
 use crate::driver::state::replicated::{COMMAND_HEADER_BYTES, Replicated};
@@ -34,9 +35,8 @@ use crate::planted::{self, Mistake};
 use crate::raft::{ProposeError, QUIET_TIMEOUT, Role};
 use crate::types::{Entry, EntryId, Kind, Member, kind};
 
-/// The first pause between two requests for the clocks of the peers. It doubles up to the maximum.
-const ASK_PAUSE: Duration = Duration::from_millis(25);
-const ASK_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pauses between two requests for the clocks of the peers.
+const ASKING: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 /// A quiet group waits so much longer. Meanwhile the bounds widen by the drift: 12 ms on each side.
 const QUIET_PAUSE: Duration = Duration::from_secs(60);
 /// The wall clock is read again after so many microseconds.
@@ -53,7 +53,7 @@ pub(crate) struct ClusterTime {
     /// Is added to the tokens of this process, so that it takes no reply to an earlier one.
     token_base: u64,
     ask_at: Duration,
-    ask_pause: Duration,
+    asking: Backoff,
     /// Whether the time was known and within its bounds at the last turn.
     is_steady: bool,
     /// Whether the log says that this node's clock is wrong.
@@ -85,7 +85,7 @@ impl ClusterTime {
             bounds: None,
             token_base: nonce.rotate_left(32),
             ask_at: Duration::ZERO,
-            ask_pause: ASK_PAUSE,
+            asking: ASKING,
             is_steady: false,
             is_reported: false,
             is_unsettled: false,
@@ -118,7 +118,7 @@ impl ClusterTime {
     /// be lost or slow.
     pub(super) fn ask_at_once(&mut self) {
         self.ask_at = Duration::ZERO;
-        self.ask_pause = ASK_PAUSE;
+        self.asking = ASKING;
     }
 
     /// Reports in the log that this node's clock is wrong, or right again.
@@ -283,7 +283,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// When clocks are compared again.
     pub(super) fn clock_deadline(&self) -> Option<Duration> {
-        let may_rest = self.raft.is_resting() && self.time.is_steady && self.time.ask_pause == ASK_PAUSE_MAX;
+        let may_rest = self.raft.is_resting() && self.time.is_steady && self.time.asking.is_longest();
         self.raft.connected().next().map(|_| self.time.ask_at + if may_rest { QUIET_PAUSE } else { Duration::ZERO })
     }
 
@@ -292,8 +292,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.clock_deadline().is_none_or(|at| now < at) {
             return;
         }
-        self.time.ask_at = now + self.time.ask_pause;
-        self.time.ask_pause = ASK_PAUSE_MAX.min(self.time.ask_pause * 2);
+        self.time.ask_at = now + self.time.asking.advance();
         let raft = &self.raft;
         let is_kept = |peer| raft.configuration().is_member(peer) || raft.connected().any(|other| other == peer);
         self.time.clocks.retain(is_kept);
