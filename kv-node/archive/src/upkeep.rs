@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kv_repl::unstable::Backoff;
 use kv_store::Index;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -95,8 +96,8 @@ impl Upkeep {
             }
             Some(Err(error)) => {
                 // Retention lists the whole archive, so each retry waits longer.
-                let intervals = CHECK_INTERVALS << self.clean_failures.min(16);
-                let pause = archive.options.interval.saturating_mul(intervals).min(RETENTION_PAUSE_MAX);
+                let first = archive.options.interval.saturating_mul(CHECK_INTERVALS);
+                let pause = Backoff::new(first, RETENTION_PAUSE_MAX).after(self.clean_failures).pause();
                 self.clean_failures += 1;
                 self.clean_at.get_or_insert(Instant::now() + pause);
                 warn!(%error, pause_s = pause.as_secs(), "retention cannot delete old archive objects; retrying");

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_node_util::hex::hex;
 use kv_repl::types::{Entry, EntryId, kind};
+use kv_repl::unstable::Backoff;
 use kv_repl::unstable::{EntriesError, ReplicaExt, Step, log_bytes_after};
 use kv_repl::{ReadError, Replica};
 use kv_store::unstable::ReadViewExt;
@@ -47,10 +48,10 @@ const DISK_TIME_MAX: Duration = Duration::from_secs(5);
 const DISK_PAUSE: Duration = Duration::from_millis(10);
 /// How long a node waits for its turn after a failure, before it tests the archive without one.
 const PROBE_PAUSE: Duration = REPORT_PAUSE.saturating_mul(2);
-/// The longest pause after failures.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The same for copies of the state.
-const COPY_PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The pauses after failures to write entries.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+/// The pauses after failures to write a copy of the state.
+const COPY_RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(3600));
 
 /// Why the archive could not be written.
 #[derive(Debug, Error)]
@@ -88,7 +89,7 @@ pub(crate) enum WriteError {
 /// Writes in each turn of this node, until the task is dropped.
 pub(super) async fn run(archive: Arc<Archive>, replica: Replica<Store>) {
     let mut turn = archive.is_my_turn.subscribe();
-    let mut failures = 0;
+    let mut backoff = RETRY;
     let mut copying = Copying::default();
     let mut upkeep = Upkeep::default();
     let mut has_failed = false;
@@ -103,14 +104,15 @@ pub(super) async fn run(archive: Arc<Archive>, replica: Replica<Store>) {
             probe(&archive, &replica).await
         };
         has_failed = outcome.is_err();
+        if has_written {
+            backoff = RETRY;
+        }
         let Err(error) = outcome else {
-            failures = if has_written { 0 } else { failures };
             archive.clear(Problem::Upload);
             continue;
         };
         copying.hand_over().await;
-        failures = if has_written { 1 } else { failures + 1 };
-        let pause = Duration::from_secs(1 << (failures - 1).min(6)).min(PAUSE_MAX);
+        let pause = backoff.advance();
         archive.fail(Problem::Upload, error.to_string());
         archive.rest(pause);
         warn!(%error, pause_s = pause.as_secs(), "the archive cannot be written; retrying");
@@ -278,7 +280,7 @@ impl Copying {
             }
             Err(error) => {
                 // Entries go on. A copy is expensive, so the next one waits longer each time.
-                let pause = COPY_PAUSE_MAX.min(Duration::from_secs(2 << self.failures.min(11)));
+                let pause = COPY_RETRY.after(self.failures).pause();
                 (self.failures, self.retry_at) = (self.failures + 1, Some(Instant::now() + pause));
                 warn!(%error, pause_s = pause.as_secs(), "cannot upload a full copy to the archive; retrying");
                 archive.fail(Problem::Copy, format!("cannot upload a full copy: {error}"));

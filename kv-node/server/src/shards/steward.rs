@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_repl::unstable::Backoff;
 use kv_store::unstable::{ReadViewExt, Slots, slot_of};
 use kv_store::{Op, ReadView};
 use parking_lot::Mutex;
@@ -32,7 +33,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// A move is rolled back after so many attempts. The pause between them doubles up to a limit, so
 /// that takes half a minute.
 const ATTEMPTS_COUNT_MAX: u32 = 12;
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const RETRY: Backoff = Backoff::new(LOOK_INTERVAL, Duration::from_secs(5));
 /// The first call that hands over released slots is repeated after this time, in case that the
 /// target has another leader. Later ones take longer.
 const HANDOVER_TIME: Duration = Duration::from_millis(250);
@@ -140,7 +141,7 @@ impl Steward {
         if failures_count + 1 >= ATTEMPTS_COUNT_MAX {
             return orders::cancel_move(host, &failure.to_string()).await.map(drop);
         } else if own.outgoing.is_some() && own.paused().is_none() {
-            let _ = timeout((LOOK_INTERVAL * (1 << failures_count)).min(PAUSE_MAX), self.news.notified()).await;
+            let _ = timeout(RETRY.after(failures_count).pause(), self.news.notified()).await;
         }
         if own.outgoing.is_some() { Err(failure) } else { Ok(()) }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_node_archive::{Address, HistoryId, ReadError, Reader};
 use kv_node_util::test_times::time_for_tests;
 use kv_repl::Replica;
+use kv_repl::unstable::Backoff;
 use kv_server::Node;
 use kv_server::unstable::ownership::Ownership;
 use kv_server::unstable::replication::empty_start::{Stage, has_found_none, store_finding};
@@ -21,9 +22,8 @@ use crate::cli::archive_choice::{period_ms, short_name};
 
 /// How often a node looks whether its new cluster has got further.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// While the check is unfinished, the pause between two attempts doubles between these bounds.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The pauses between two attempts while the check is unfinished.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// Checks the archive if the cluster still needs that, and lifts the archive's suspension.
 ///
@@ -47,7 +47,7 @@ pub(super) async fn watch(node: &Node, replica: &Replica<Store>, address: Option
 }
 
 async fn check(node: &Node, replica: &Replica<Store>, address: Option<Address>, shard: Option<u64>) {
-    let mut pause = RETRY_PAUSE_MIN;
+    let mut backoff = RETRY;
     while let Some(cluster) = await_unchecked(node, replica).await {
         let address = address.clone().filter(|_| !has_found_none(replica));
         let search = move || address.map_or(Ok(None), |address| find(&address, cluster, shard));
@@ -56,8 +56,7 @@ async fn check(node: &Node, replica: &Replica<Store>, address: Option<Address>, 
             Ok(Err(error)) => warn!(%error, "cannot tell yet whether the archive has data of an earlier cluster"),
             Err(panic) => warn!(%panic, "the search for earlier data in the archive has failed"),
         }
-        sleep(pause).await;
-        pause = (2 * pause).min(RETRY_PAUSE_MAX);
+        sleep(backoff.advance()).await;
     }
 }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
 use kv_repl::Role;
 use kv_repl::health::Obstacle;
+use kv_repl::unstable::Backoff;
 use kv_store::Index;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -26,8 +27,7 @@ use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resu
 
 /// Pauses between two looks at the logs of the other nodes. Most have a write a moment after the
 /// majority has it.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
 const BLOCKING: Command = Command {
     categories: Some(&[Category::Connection]),
@@ -133,7 +133,7 @@ fn wait(
         };
         let Some(last) = applied else { return Ok(reply(copies)) };
 
-        let mut pause = PAUSE_MIN;
+        let mut backoff = PAUSES;
         loop {
             let counted = tokio::select! {
                 counted = within(until, node.replication.copies(last)) => counted,
@@ -141,7 +141,7 @@ fn wait(
             };
             copies = counted.unwrap_or(copies);
             let has_all = copies.is_here >= wanted.is_here && copies.followers_count >= wanted.followers_count;
-            let next = Instant::now() + pause;
+            let next = Instant::now() + backoff.advance();
             if has_all || until.is_some_and(|until| until <= Instant::now()) {
                 return Ok(reply(copies));
             }
@@ -149,7 +149,6 @@ fn wait(
                 () = sleep_until(until.map_or(next, |until| until.min(next))) => {}
                 how = &mut unblocked => return end(how, reply(copies)),
             }
-            pause = (2 * pause).min(PAUSE_MAX);
         }
     })
 }
