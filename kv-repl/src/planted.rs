@@ -2,7 +2,7 @@
 //! implementations, or earlier versions of this one, have made them. They exist only in this
 //! crate's unit tests, and with the feature `planted`.
 
-#[cfg(any(test, feature = "planted"))]
+#[cfg(feature = "planted")]
 use std::cell::Cell;
 
 use kv_wal::Index;
@@ -231,21 +231,12 @@ impl Mistake {
     ];
 }
 
-#[cfg(any(test, feature = "planted"))]
-thread_local! {
-    static PLANTED: Cell<Option<Mistake>> = const { Cell::new(None) };
-}
+kv_wal::planted_switch!(any(test, feature = "planted"));
 
 #[cfg(feature = "planted")]
 thread_local! {
     /// The wall clock of the simulated node that runs at the moment.
     static LOCAL_CLOCK_MS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// Switches a mistake on, or all mistakes off, for the present thread.
-#[cfg(feature = "planted")]
-pub fn plant(mistake: Option<Mistake>) {
-    PLANTED.set(mistake);
 }
 
 /// Checks that a directed test passes as it is, and fails with `mistake`. The message of the
@@ -260,18 +251,6 @@ pub(crate) fn assert_found(mistake: Mistake, expected: &str, test: impl Fn() + s
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let message = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default();
     assert!(message.contains(expected), "{mistake:?} was not found by \"{expected}\", but: {message}");
-}
-
-/// Whether a mistake is switched on.
-pub(crate) fn is(mistake: Mistake) -> bool {
-    #[cfg(any(test, feature = "planted"))]
-    let planted = PLANTED.get() == Some(mistake);
-    #[cfg(not(any(test, feature = "planted")))]
-    let planted = {
-        let _ = mistake;
-        false
-    };
-    planted
 }
 
 /// The condition of a safety rule, which holds anyway if its mistake is switched on.

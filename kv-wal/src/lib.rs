@@ -86,6 +86,7 @@ mod wal;
 mod exercise;
 #[cfg(all(unix, feature = "file"))]
 mod planted;
+mod planted_switch;
 #[cfg(all(unix, feature = "file", any(test, feature = "testing")))]
 mod simulated_disk;
 #[cfg(all(unix, test, feature = "file"))]

@@ -1,9 +1,6 @@
 //! Known mistakes of other logs. Tests switch them on to check that they would be found. Outside
 //! this crate's unit tests, this code does nothing without the feature `planted`.
 
-#[cfg(any(test, feature = "planted"))]
-use std::cell::Cell;
-
 /// A mistake that can be switched on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "public where tests can switch it on"))]
@@ -36,26 +33,4 @@ pub enum Mistake {
     NewFileNotSynced,
 }
 
-#[cfg(any(test, feature = "planted"))]
-thread_local! {
-    static PLANTED: Cell<Option<Mistake>> = const { Cell::new(None) };
-}
-
-/// Switches one mistake on for this thread, or all of them off.
-#[cfg(any(test, feature = "planted"))]
-#[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "public where tests can switch it on"))]
-pub fn plant(mistake: Option<Mistake>) {
-    PLANTED.set(mistake);
-}
-
-/// Whether this mistake is switched on.
-pub(crate) fn is(mistake: Mistake) -> bool {
-    #[cfg(any(test, feature = "planted"))]
-    let planted = PLANTED.get() == Some(mistake);
-    #[cfg(not(any(test, feature = "planted")))]
-    let planted = {
-        let _ = mistake;
-        false
-    };
-    planted
-}
+crate::planted_switch!(any(test, feature = "planted"));

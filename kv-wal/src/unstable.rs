@@ -16,7 +16,7 @@ pub mod directory {
 pub mod planted {
     //! Known mistakes that tests switch on.
 
-    pub use crate::planted::{Mistake, plant};
+    pub use crate::planted::{Mistake, PLANTED};
 }
 
 #[cfg(all(unix, feature = "testing"))]

@@ -50,9 +50,9 @@ impl Planted {
 
     fn set(self, is_on: bool) {
         match self {
-            Planted::Repl(mistake) => planted::plant(Some(mistake).filter(|_| is_on)),
-            Planted::Store(mistake) => kv_store::unstable::planted::plant(Some(mistake).filter(|_| is_on)),
-            Planted::Log(mistake) => kv_wal::unstable::planted::plant(Some(mistake).filter(|_| is_on)),
+            Planted::Repl(mistake) => planted::PLANTED.set(Some(mistake).filter(|_| is_on)),
+            Planted::Store(mistake) => kv_store::unstable::planted::PLANTED.set(Some(mistake).filter(|_| is_on)),
+            Planted::Log(mistake) => kv_wal::unstable::planted::PLANTED.set(Some(mistake).filter(|_| is_on)),
         }
     }
 

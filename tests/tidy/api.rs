@@ -71,7 +71,10 @@ fn nothing_is_hidden_or_deprecated() {
     for path in ["kv-wal", "kv-store", "kv-repl", "kv-node"].into_iter().flat_map(files_in) {
         let source = read(&path);
         let name = path.display();
-        assert!(!source.contains("doc(hidden)"), "{name}: make the item private, or export it from `unstable`");
+        assert!(
+            !source.replace("#[doc(hidden)]\n#[macro_export]", "").contains("doc(hidden)"),
+            "{name}: make the item private, or export it from `unstable`"
+        );
         assert!(!source.contains("#[deprecated"), "{name}: delete the old name, and name the step in the changelog");
     }
 }

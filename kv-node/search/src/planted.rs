@@ -21,15 +21,4 @@ pub(crate) enum Mistake {
     AlterIgnored,
 }
 
-#[cfg(test)]
-thread_local! {
-    pub(crate) static PLANTED: std::cell::Cell<Option<Mistake>> = const { std::cell::Cell::new(None) };
-}
-
-pub(crate) fn is(mistake: Mistake) -> bool {
-    #[cfg(test)]
-    let planted = PLANTED.get();
-    #[cfg(not(test))]
-    let planted = None;
-    planted == Some(mistake)
-}
+kv_node_util::planted_switch!(test);

@@ -104,20 +104,7 @@ pub enum Mistake {
     RivalsIgnored,
 }
 
-#[cfg(feature = "testing")]
-thread_local! {
-    /// The mistake that the present thread makes.
-    pub static PLANTED: std::cell::Cell<Option<Mistake>> = const { std::cell::Cell::new(None) };
-}
-
-/// Whether a mistake is switched on.
-pub(crate) fn is(mistake: Mistake) -> bool {
-    #[cfg(feature = "testing")]
-    let planted = PLANTED.get();
-    #[cfg(not(feature = "testing"))]
-    let planted = None;
-    planted == Some(mistake)
-}
+kv_wal::planted_switch!(feature = "testing");
 
 /// The condition of a safety rule, which holds anyway if its mistake is switched on.
 pub(crate) fn rule(mistake: Mistake, condition: bool) -> bool {

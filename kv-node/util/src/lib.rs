@@ -17,3 +17,5 @@ pub mod system;
 pub mod test_times;
 pub mod units;
 pub mod utc;
+
+pub use kv_wal::planted_switch;

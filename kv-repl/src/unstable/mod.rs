@@ -60,7 +60,7 @@ pub mod message {
 pub mod planted {
     //! Known mistakes that tests switch on.
 
-    pub use crate::planted::{Mistake, plant};
+    pub use crate::planted::{Mistake, PLANTED};
 }
 
 #[cfg(feature = "testing")]

@@ -2,9 +2,6 @@
 //! (feature `planted`). All replicas make the same mistake, so their state hashes agree: only what
 //! clients see can show it. Without the feature, this code does nothing.
 
-#[cfg(feature = "planted")]
-use std::cell::Cell;
-
 /// A mistake that can be switched on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "public where tests can switch it on"))]
@@ -31,25 +28,4 @@ impl Mistake {
     ];
 }
 
-#[cfg(feature = "planted")]
-thread_local! {
-    static PLANTED: Cell<Option<Mistake>> = const { Cell::new(None) };
-}
-
-/// Switches one mistake on for this thread, or all of them off.
-#[cfg(feature = "planted")]
-pub fn plant(mistake: Option<Mistake>) {
-    PLANTED.set(mistake);
-}
-
-/// Whether this mistake is switched on.
-pub(crate) fn is(mistake: Mistake) -> bool {
-    #[cfg(feature = "planted")]
-    let planted = PLANTED.get() == Some(mistake);
-    #[cfg(not(feature = "planted"))]
-    let planted = {
-        let _ = mistake;
-        false
-    };
-    planted
-}
+kv_wal::planted_switch!(feature = "planted");

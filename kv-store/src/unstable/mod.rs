@@ -54,7 +54,7 @@ pub mod json {
 pub mod planted {
     //! Known mistakes that tests switch on.
 
-    pub use crate::base::planted::{Mistake, plant};
+    pub use crate::base::planted::{Mistake, PLANTED};
 }
 
 #[cfg(any(test, feature = "testing"))]

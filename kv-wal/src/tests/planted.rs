@@ -9,13 +9,13 @@ use proptest::test_runner::{Config, TestRng, TestRunner};
 use super::model::{HistoryStep, step};
 use super::{damage, new_file, power, scrub, torn};
 use crate::format::{BatchHeader, SECTOR_BYTES};
-use crate::planted::{Mistake, plant};
+use crate::planted::{Mistake, PLANTED};
 
 /// Runs a test with one seed after the other until it fails. Returns the failing seed.
 fn runs_until_found(mistake: Mistake, seeds: u64, test: impl Fn(u64)) -> Option<u64> {
-    plant(Some(mistake));
+    PLANTED.set(Some(mistake));
     let found = (0..seeds).find(|seed| catch_unwind(AssertUnwindSafe(|| test(*seed))).is_err());
-    plant(None);
+    PLANTED.set(None);
     found
 }
 
