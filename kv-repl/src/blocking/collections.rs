@@ -1,8 +1,5 @@
 //! Collections and channels, for programs without async code.
 
-use std::time::Duration;
-
-use kv_store::collections::{Collection, Document, Hash, List, Queue, Set, SortedSet, Stream, kind};
 use kv_store::collections::{Reader, Runner, Step, StepError, Wait};
 use kv_store::{ReadView, StoredValue};
 
@@ -13,41 +10,7 @@ use crate::collections::{self, Channel, ElementUpdate, MessageError};
 use crate::store::TailError;
 
 impl ReplicatedStore {
-    /// The list of a key: see [`collections`](crate::collections).
-    pub fn list(&self, key: impl AsRef<[u8]>) -> List<Self> {
-        Collection::new(self.clone(), key, kind::List)
-    }
-
-    /// The hash of a key.
-    pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash<Self> {
-        Collection::new(self.clone(), key, kind::Hash)
-    }
-
-    /// The set of a key.
-    pub fn set(&self, key: impl AsRef<[u8]>) -> Set<Self> {
-        Collection::new(self.clone(), key, kind::Set)
-    }
-
-    /// The sorted set of a key.
-    pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet<Self> {
-        Collection::new(self.clone(), key, kind::SortedSet)
-    }
-
-    /// The stream of a key.
-    pub fn stream(&self, key: impl AsRef<[u8]>) -> Stream<Self> {
-        Collection::new(self.clone(), key, kind::Stream)
-    }
-
-    /// The JSON document of a key.
-    pub fn document(&self, key: impl AsRef<[u8]>) -> Document<Self> {
-        Collection::new(self.clone(), key, kind::Document)
-    }
-
-    /// The job queue of a key. A job that is not acknowledged within `visibility_timeout` is
-    /// delivered again; all workers should use the same one.
-    pub fn queue(&self, key: impl AsRef<[u8]>, visibility_timeout: Duration) -> Queue<Self> {
-        Collection::new(self.clone(), key, kind::Queue { visibility_timeout })
-    }
+    kv_store::collection_accessors!();
 
     /// The Pub/Sub channel with this name.
     pub fn channel(&self, name: impl AsRef<[u8]>) -> Channel<Self> {

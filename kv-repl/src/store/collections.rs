@@ -7,7 +7,6 @@ use futures::future::BoxFuture;
 use kv_store::ReadView;
 use kv_store::Space;
 use kv_store::collections::{Attempt, Reader, Runner, Step, StepError, Wait};
-use kv_store::collections::{Collection, Document, Hash, List, Queue, Set, SortedSet, Stream, kind};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Channel, ReplicatedStore, StoreError};
@@ -21,41 +20,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(5);
 const MANUAL_SLEEP_MAX: Duration = Duration::from_millis(10);
 
 impl ReplicatedStore {
-    /// The list of a key: see [`collections`](crate::collections).
-    pub fn list(&self, key: impl AsRef<[u8]>) -> List<Self> {
-        Collection::new(self.clone(), key, kind::List)
-    }
-
-    /// The hash of a key.
-    pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash<Self> {
-        Collection::new(self.clone(), key, kind::Hash)
-    }
-
-    /// The set of a key.
-    pub fn set(&self, key: impl AsRef<[u8]>) -> Set<Self> {
-        Collection::new(self.clone(), key, kind::Set)
-    }
-
-    /// The sorted set of a key.
-    pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet<Self> {
-        Collection::new(self.clone(), key, kind::SortedSet)
-    }
-
-    /// The stream of a key.
-    pub fn stream(&self, key: impl AsRef<[u8]>) -> Stream<Self> {
-        Collection::new(self.clone(), key, kind::Stream)
-    }
-
-    /// The JSON document of a key.
-    pub fn document(&self, key: impl AsRef<[u8]>) -> Document<Self> {
-        Collection::new(self.clone(), key, kind::Document)
-    }
-
-    /// The job queue of a key. A job that is not acknowledged within `visibility_timeout` is
-    /// delivered again; all workers should use the same one.
-    pub fn queue(&self, key: impl AsRef<[u8]>, visibility_timeout: Duration) -> Queue<Self> {
-        Collection::new(self.clone(), key, kind::Queue { visibility_timeout })
-    }
+    kv_store::collection_accessors!();
 
     /// The Pub/Sub channel with this name.
     pub fn channel(&self, name: impl AsRef<[u8]>) -> Channel<Self> {

@@ -25,6 +25,7 @@ fn add_documented(path: &Path, methods: &mut BTreeSet<String>) {
 
     let mut owner = "";
     let source = fs::read_to_string(path).expect("readable");
+    let source = source.replace("    kv_store::collection_accessors!();", &accessors());
     for line in source.lines() {
         if let Some(rest) = line.strip_prefix("impl") {
             let name = if rest.starts_with('<') { rest.split_once("> ").map_or(rest, |(_, name)| name) } else { rest };
@@ -36,6 +37,12 @@ fn add_documented(path: &Path, methods: &mut BTreeSet<String>) {
             methods.insert(format!("{owner}::{}", first_word(name)));
         }
     }
+}
+
+/// The source of the macro, with its methods indented as in an `impl`.
+fn accessors() -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../kv-store/src/collections/accessors.rs");
+    fs::read_to_string(path).expect("readable").replace("\n    ", "\n")
 }
 
 fn first_word(code: &str) -> &str {

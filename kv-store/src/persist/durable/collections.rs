@@ -1,48 +1,13 @@
 //! Runs the calls of collection handles on a durable store.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::{DurableError, DurableStore};
 use crate::collections::{Attempt, Reader, Runner, Step, StepError, Wait};
-use crate::collections::{Collection, Document, Hash, List, Queue, Set, SortedSet, Stream, kind};
 use crate::keyspace::read_view::ReadView;
 
 impl DurableStore {
-    /// The list of a key: see [`collections`](crate::collections).
-    pub fn list(&self, key: impl AsRef<[u8]>) -> List<Self> {
-        Collection::new(self.clone(), key, kind::List)
-    }
-
-    /// The hash of a key.
-    pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash<Self> {
-        Collection::new(self.clone(), key, kind::Hash)
-    }
-
-    /// The set of a key.
-    pub fn set(&self, key: impl AsRef<[u8]>) -> Set<Self> {
-        Collection::new(self.clone(), key, kind::Set)
-    }
-
-    /// The sorted set of a key.
-    pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet<Self> {
-        Collection::new(self.clone(), key, kind::SortedSet)
-    }
-
-    /// The stream of a key.
-    pub fn stream(&self, key: impl AsRef<[u8]>) -> Stream<Self> {
-        Collection::new(self.clone(), key, kind::Stream)
-    }
-
-    /// The JSON document of a key.
-    pub fn document(&self, key: impl AsRef<[u8]>) -> Document<Self> {
-        Collection::new(self.clone(), key, kind::Document)
-    }
-
-    /// The job queue of a key. A job that is not acknowledged within `visibility_timeout` is
-    /// delivered again; all workers should use the same one.
-    pub fn queue(&self, key: impl AsRef<[u8]>, visibility_timeout: Duration) -> Queue<Self> {
-        Collection::new(self.clone(), key, kind::Queue { visibility_timeout })
-    }
+    crate::collection_accessors!();
 }
 
 impl Runner for DurableStore {
