@@ -1,20 +1,16 @@
-//! Reads the fields of an X.509 certificate (RFC 5280, section 4.1) that rustls does not expose.
+//! The fields of an X.509 certificate (RFC 5280, section 4.1) that rustls does not expose.
 
+use std::borrow::Cow;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustls::pki_types::UnixTime;
 use rustls::{CertificateError, Error};
-
-const INTEGER: u8 = 0x02;
-const BIT_STRING: u8 = 0x03;
-const OBJECT_ID: u8 = 0x06;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const SEQUENCE: u8 = 0x30;
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-/// 2.5.29.17
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
+use x509_parser::asn1_rs::{Any, BitString, FromDer};
+use x509_parser::certificate::X509CertificateParser;
+use x509_parser::nom::Parser;
+use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
+use x509_parser::time::ASN1Time;
+use x509_parser::x509::X509Version;
 
 /// What an operator needs to know of a certificate: see [`describe`](super::config::describe).
 ///
@@ -62,27 +58,36 @@ pub(super) struct PublicKey<'a> {
 impl<'a> Certificate<'a> {
     /// `None` if the bytes are no certificate.
     pub(super) fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
-        let mut outer = Der(Der(der).only(SEQUENCE)?);
-        let signed = outer.take_whole(SEQUENCE)?;
-        let mut fields = Der(Der(signed).only(SEQUENCE)?);
-        let signature_algorithm = outer.take(SEQUENCE)?;
-        let signature = bits(outer.only(BIT_STRING)?)?;
-
-        let is_version_1 = fields.take(VERSION).is_none();
-        fields.take(INTEGER)?;
-        fields.take(SEQUENCE).filter(|algorithm| *algorithm == signature_algorithm)?;
-        let issuer = fields.take(SEQUENCE)?;
-        let mut validity = Der(fields.take(SEQUENCE)?);
-        let not_before = validity.time()?;
-        let not_after = validity.time()?;
-        let subject = fields.take(SEQUENCE)?;
-        let key_der = fields.take_whole(SEQUENCE)?;
-        let key = PublicKey::parse(Der(key_der).only(SEQUENCE)?)?;
-        if is_version_1 && !fields.0.is_empty() {
+        // Anyone can send a certificate, and the contents of its extensions are not needed.
+        let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+        let ([], parsed) = parser.parse(der).ok()? else { return None };
+        let fields = &parsed.tbs_certificate;
+        let is_version_1 = fields.version == X509Version::V1;
+        // Version 1 ends with the key. Nothing would check further fields.
+        let ends_with_key = fields.extensions().is_empty() && fields.as_ref().ends_with(fields.subject_pki.raw);
+        if is_version_1 && !ends_with_key || fields.signature != parsed.signature_algorithm {
             return None;
         }
-        let info = CertificateInfo { not_before, not_after, has_host_names: has_host_names(fields) };
-        Some(Certificate { info, is_version_1, issuer, subject, key, key_der, signed, signature_algorithm, signature })
+
+        // rustls compares algorithms by their bytes, which the parser does not keep.
+        let (signed, rest) = next_value(der)?.0.split_at_checked(fields.as_ref().len())?;
+        let (signature_algorithm, signature) = next_value(rest)?;
+        let info = CertificateInfo {
+            not_before: time_of(fields.validity.not_before),
+            not_after: time_of(fields.validity.not_after),
+            has_host_names: fields.iter_extensions().any(|extension| extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME),
+        };
+        Some(Certificate {
+            info,
+            is_version_1,
+            issuer: next_value(fields.issuer.as_raw())?.0,
+            subject: next_value(fields.subject.as_raw())?.0,
+            key: PublicKey::parse(next_value(fields.subject_pki.raw)?.0)?,
+            key_der: fields.subject_pki.raw,
+            signed,
+            signature_algorithm,
+            signature: bits(signature)?,
+        })
     }
 
     pub(super) fn check_validity(&self, now: UnixTime) -> Result<(), Error> {
@@ -97,75 +102,28 @@ impl<'a> Certificate<'a> {
 impl<'a> PublicKey<'a> {
     /// Reads the contents of a `SubjectPublicKeyInfo`.
     pub(super) fn parse(contents: &'a [u8]) -> Option<PublicKey<'a>> {
-        let mut fields = Der(contents);
-        Some(PublicKey { algorithm: fields.take(SEQUENCE)?, bytes: bits(fields.only(BIT_STRING)?)? })
+        let (algorithm, key) = next_value(contents)?;
+        Some(PublicKey { algorithm, bytes: bits(key)? })
     }
 }
 
-fn has_host_names(mut fields: Der<'_>) -> bool {
-    let Some(extensions) = fields.take(EXTENSIONS).and_then(|list| Der(list).only(SEQUENCE)) else { return false };
-    let mut extensions = Der(extensions);
-    std::iter::from_fn(|| extensions.take(SEQUENCE)).any(|one| Der(one).take(OBJECT_ID) == Some(SUBJECT_ALT_NAME))
+/// The contents of the first DER value, and the bytes behind it.
+fn next_value(der: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (rest, value) = Any::from_der(der).ok()?;
+    Some((value.data, rest))
 }
 
-/// The bytes of a bit string that has no unused bits.
-fn bits(contents: &[u8]) -> Option<&[u8]> {
-    contents.strip_prefix(&[0])
-}
-
-/// DER values that are still to be read.
-struct Der<'a>(&'a [u8]);
-
-impl<'a> Der<'a> {
-    /// The contents of the next value. Takes nothing unless it has this tag.
-    fn take(&mut self, tag: u8) -> Option<&'a [u8]> {
-        let (length, rest) = match self.0.strip_prefix(&[tag])? {
-            [length @ 0..=0x7f, rest @ ..] => (usize::from(*length), rest),
-            [0x81, length, rest @ ..] => (usize::from(*length), rest),
-            [0x82, high, low, rest @ ..] => (usize::from(u16::from_be_bytes([*high, *low])), rest),
-            _ => return None,
-        };
-        let contents;
-        (contents, self.0) = rest.split_at_checked(length)?;
-        Some(contents)
-    }
-
-    /// The next value with its tag and length.
-    fn take_whole(&mut self, tag: u8) -> Option<&'a [u8]> {
-        let before = self.0;
-        self.take(tag)?;
-        Some(&before[..before.len() - self.0.len()])
-    }
-
-    /// The contents of the next value, which must be the last one.
-    fn only(mut self, tag: u8) -> Option<&'a [u8]> {
-        self.take(tag).filter(|_| self.0.is_empty())
-    }
-
-    /// Reads `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`. Times before 1970 become its start.
-    fn time(&mut self) -> Option<SystemTime> {
-        let digits = self.take(UTC_TIME).or_else(|| self.take(GENERALIZED_TIME))?.strip_suffix(b"Z")?;
-        let pair = |pair: &[u8]| match pair {
-            [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some(i64::from((tens - b'0') * 10 + (ones - b'0'))),
-            _ => None,
-        };
-        let pairs: Vec<i64> = digits.chunks(2).map(pair).collect::<Option<_>>()?;
-        let (year, &[month, day, hour, minute, second]) = pairs.split_last_chunk()?;
-        let year = match year {
-            [year @ 0..50] => 2000 + year,
-            [year] => 1900 + year,
-            [century, year] => century * 100 + year,
-            _ => return None,
-        };
-        let seconds = ((days_since_1970(year, month, day) * 24 + hour) * 60 + minute) * 60 + second;
-        Some(UNIX_EPOCH + Duration::from_secs(seconds.try_into().unwrap_or(0)))
+/// The bytes of a bit string that is the only value, and has no unused bits.
+fn bits(der: &[u8]) -> Option<&[u8]> {
+    match BitString::from_der(der).ok()? {
+        ([], BitString { unused_bits: 0, data: Cow::Borrowed(bytes) }) => Some(bytes),
+        _ => None,
     }
 }
 
-fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
-    // In years that begin in March, the leap day is the last one.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 719_469
+/// Times before 1970 become its start.
+fn time_of(time: ASN1Time) -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(time.timestamp().try_into().unwrap_or(0))
 }
 
 #[cfg(test)]
