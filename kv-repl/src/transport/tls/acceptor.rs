@@ -70,7 +70,10 @@ impl Acceptor {
     /// # Errors
     ///
     /// The handshake has failed. The stream comes back with the error.
-    #[expect(clippy::missing_panics_doc, reason = "only a handshake that has begun takes the stream")]
+    #[cfg_attr(
+        feature = "unstable",
+        expect(clippy::missing_panics_doc, reason = "only a handshake that has begun takes the stream")
+    )]
     pub async fn accept<S>(self, stream: S) -> Result<TlsStream<S>, (io::Error, S)>
     where
         S: AsyncRead + AsyncWrite + Unpin,
