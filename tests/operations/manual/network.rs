@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
 use super::home;
@@ -14,14 +15,41 @@ const MACHINES_COUNT: usize = 6;
 pub(super) const REDIS_CLI: &str = "REDISCLI_AUTH=$(cat kv-setup/clients/password) \
                                     redis-cli --tls --cacert kv-setup/clients/authority.pem";
 
+/// A network has up to nine nodes with TLS, and by their names, these tests start together.
+/// More of them leave the nodes so little processor time that calls between shards time out.
+const NETWORKS_COUNT_MAX: usize = 2;
+static NETWORKS_COUNT: Mutex<usize> = Mutex::new(0);
+static NETWORK_HAS_ENDED: Condvar = Condvar::new();
+
+/// The right to run a network.
+struct Permit;
+
+impl Permit {
+    fn acquire() -> Permit {
+        let mut count = NETWORKS_COUNT.lock();
+        NETWORK_HAS_ENDED.wait_while(&mut count, |count| *count == NETWORKS_COUNT_MAX);
+        *count += 1;
+        Permit
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        *NETWORKS_COUNT.lock() -= 1;
+        NETWORK_HAS_ENDED.notify_one();
+    }
+}
+
 /// The machines of network.sh. Dropping it ends all their processes.
 pub(super) struct Network {
     holder: Child,
     home: TempDir,
+    _permit: Permit,
 }
 
 impl Network {
     pub(super) fn start() -> Network {
+        let permit = Permit::acquire();
         let home = home();
         let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut command = Command::new("unshare");
@@ -30,7 +58,7 @@ impl Network {
         command.arg(home.path()).arg(repository).arg(kv_node());
         let holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("unshare is installed");
 
-        let mut network = Network { holder, home };
+        let mut network = Network { holder, home, _permit: permit };
         let mut line = String::new();
         BufReader::new(network.holder.stdout.take().expect("piped")).read_line(&mut line).expect("text");
         assert_eq!(line, "ready\n", "namespaces need root");
