@@ -4,6 +4,7 @@
 use redis::Commands;
 
 use super::machine::{Site, Terminal};
+use super::network::Permit;
 use super::pages::Page;
 use crate::cluster::resp::{Connection, words};
 use crate::cluster::{Cluster, Setup, eventually, require, run_kv_node};
@@ -19,6 +20,8 @@ fn halt_of(cluster: &Cluster, id: usize) -> Option<String> {
 #[test]
 fn the_procedure_for_halted_nodes_works() {
     require(&["bash"]);
+    // Each node fills its memory several times.
+    let _permit = Permit::acquire();
     // With a limit, which is the default in a container, the transaction would be refused.
     let arguments = ["--archive-interval=100ms", "--max-memory=0"].map(str::to_owned).into();
     let mut cluster = Cluster::prepare(Setup { arguments, memory_cap_bytes: Some(600 << 20), ..Setup::default() });

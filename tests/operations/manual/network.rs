@@ -21,11 +21,11 @@ const NETWORKS_COUNT_MAX: usize = 2;
 static NETWORKS_COUNT: Mutex<usize> = Mutex::new(0);
 static NETWORK_HAS_ENDED: Condvar = Condvar::new();
 
-/// The right to run a network.
-struct Permit;
+/// The right to run a network, or a test that is as heavy.
+pub(super) struct Permit;
 
 impl Permit {
-    fn acquire() -> Permit {
+    pub(super) fn acquire() -> Permit {
         let mut count = NETWORKS_COUNT.lock();
         NETWORK_HAS_ENDED.wait_while(&mut count, |count| *count == NETWORKS_COUNT_MAX);
         *count += 1;
