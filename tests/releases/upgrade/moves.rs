@@ -36,11 +36,8 @@ const READS: [(&str, &str); 10] = [
 ];
 
 /// The document replaces a key, so the count above still holds.
-const DOCUMENT_WRITES: [&str; 3] = [
-    r#"DEL {b}ballast0; JSON.SET {b}json $ {"n":7}"#,
-    "FT.CREATE index ON JSON SCHEMA $.n AS n NUMERIC",
-    "FT.ALIASADD alias index",
-];
+const DOCUMENT_WRITE: &str = r#"DEL {b}ballast0; JSON.SET {b}json $ {"n":7}"#;
+const DEFINITIONS: [&str; 2] = ["FT.CREATE index ON JSON SCHEMA $.n AS n NUMERIC", "FT.ALIASADD alias index"];
 /// The index has no prefix, so each shard has to ask the other one.
 const SEARCH: (&str, &str) = ("FT.SEARCH alias @n>6 DIALECT 2", r#"[1 {b}json [$ {"n":7}]]"#);
 
@@ -128,8 +125,24 @@ impl Shards {
         let requests: Vec<_> = WRITES.split("; ").map(words).chain(ballast.map(|set| words(&set))).collect();
         let replies = shards.connect(0).ask_all(&requests);
         assert!(!replies.iter().any(|reply| reply.is_error()), "{replies:?}");
-        DOCUMENT_WRITES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
+        shards.expect_soon(0, DOCUMENT_WRITE, "ok");
+        DEFINITIONS.into_iter().for_each(|request| shards.define(request));
+        shards.expect_search();
         shards
+    }
+
+    /// If the other shard is slow, a definition is made although its reply is an error. The next
+    /// attempt then finds it.
+    fn define(&self, request: &str) {
+        eventually(request, || match ask(&mut self.all[0].client(1), request) {
+            reply if reply == "ok" || reply.contains("already exists") => Ok(()),
+            reply => Err(reply),
+        });
+    }
+
+    fn expect_search(&self) {
+        let (request, reply) = SEARCH;
+        (0..2).for_each(|shard| self.expect_soon(shard, request, reply));
     }
 
     fn run(&mut self, shard: usize, id: usize, release: Release) {
@@ -200,8 +213,7 @@ impl Shards {
         eventually("the end of the move", || if self.has_move_ended() { Ok(()) } else { Err("it goes on") });
         READS.iter().for_each(|(request, reply)| self.expect_soon(self.target, request, reply));
         self.expect_soon(1 - self.target, "DBSIZE", "1");
-        let (request, reply) = SEARCH;
-        (0..2).for_each(|shard| self.expect_soon(shard, request, reply));
+        self.expect_search();
     }
 
     fn finalize(&self, shard: usize) {
