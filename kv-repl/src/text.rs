@@ -121,6 +121,7 @@ mod tests {
             (b"old\nn\0e\0w\0\n\0", TextError::Nul { line: 2 }),
             (b"\xff\xfe\0\0a\0\0\0", TextError::Nul { line: 1 }),
             (b"o\0k\0", TextError::Nul { line: 1 }),
+            (b"\x3f\x04\x30\x04 \0", TextError::Nul { line: 1 }),
             (b"\xff\xfea\0b", TextError::InvalidUtf16),
             (b"\xff\xfe\0\xd8a\0", TextError::InvalidUtf16),
         ] {
