@@ -9,12 +9,11 @@ use super::backups::run;
 use crate::cluster::{Process, Timeouts, eventually, kv_node, loopback};
 
 /// The sources of those commands' messages.
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 5] = [
     "kv-node/src/cli/recover",
     "kv-node/src/cli/recover.rs",
     "kv-node/src/cli/restore",
     "kv-node/src/cli/shard",
-    "kv-node/server/src/ownership",
     "kv-node/server/src/shards",
 ];
 

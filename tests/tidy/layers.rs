@@ -1,6 +1,5 @@
 //! The direction of imports, between crates and within them.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::{is_test, root, rust_files, without_tests};
@@ -202,6 +201,9 @@ fn the_driver_has_no_circles() {
 
 /// The modules in these folders, from the bottom up. Each may import only those before it. So the
 /// services of a node, which come before `Node`, get what they need and not the whole node.
+///
+/// A topic can have parts in several layers: the longest path counts. Modules that are joined by
+/// `+` are one layer.
 const LAYERS: [(&str, &str); 3] = [
     (
         "kv-store/src",
@@ -215,45 +217,70 @@ const LAYERS: [(&str, &str); 3] = [
     ),
     (
         "kv-node/server/src",
-        "system planted backend spec auth monitor options calls process ownership replication clients access jobs \
-         indexes pubsub blocking eviction sentinel shards export node status command executor assemble session server \
-         http embedded testing simulated unstable",
+        "system planted replication/backend command/spec users/acl+users/passwords+users/tls monitor node/options \
+         node/calls node/process shards/ownership replication+node/startup+proxy/recall+proxy/succession \
+         memory/headroom proxy/registry clients+proxy/attachment users jobs command/search/indexes \
+         pubsub+proxy/messages blocking memory/eviction monitor/sentinel shards export \
+         node+monitor/status+node/startup/bootstrap+node/startup/edited_options memory command+proxy/planning jobs/executor \
+         node/assemble session+proxy server monitor/http embedded testing simulated unstable",
     ),
 ];
 
-/// The first names of the paths after each `prefix` in `code`, also of those within braces.
-fn roots_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
-    let mut roots = names_after(code, prefix);
-    for group in code.split(prefix).skip(1).filter(|rest| rest.starts_with('{')) {
-        let mut depth = 0;
-        for (at, c) in group.char_indices() {
-            depth += i32::from(c == '{') - i32::from(c == '}');
-            match (depth, c) {
-                (0, _) => break,
-                (1, '{' | ',') => roots.extend(group[at + 1..].trim_start().split([':', ',', '}', ' ']).next()),
-                _ => {}
-            }
+/// The paths that the start of `text` names, such as `a::{b, c::d}`, and the rest of the text.
+fn paths_at(text: &str) -> (Vec<Vec<&str>>, &str) {
+    if let Some(mut rest) = text.strip_prefix('{') {
+        let mut paths = Vec::new();
+        while !rest.starts_with('}') {
+            let (found, behind) = paths_at(rest.trim_start_matches(',').trim_start());
+            paths.extend(found);
+            rest = behind.trim_start_matches(|c| c != ',' && c != '}');
         }
+        return (paths, &rest[1..]);
     }
-    roots.retain(|root| !root.is_empty());
-    roots
+
+    let rest = text.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
+    let name = &text[..text.len() - rest.len()];
+    let (tails, rest) = rest.strip_prefix("::").map_or((vec![Vec::new()], rest), paths_at);
+    let paths = tails.into_iter().map(|tail| [vec![name], tail].concat());
+    (paths.filter(|_| !name.is_empty()).collect(), rest)
 }
 
-/// The module from which `root` exports `name` again, or else `name` itself.
-fn origin<'a>(root: &'a str, name: &'a str) -> &'a str {
-    let words = |text: &'a str| text.split(|c: char| !c.is_alphanumeric() && c != '_');
-    let exports = root.split(';').filter_map(|statement| statement.split_once(" use ")).map(|(_, path)| path);
-    let mut exports = exports.filter(|path| words(path.rsplit("::").next().unwrap_or("")).any(|word| word == name));
-    exports.next().and_then(|path| words(path).next()).unwrap_or(name)
+/// The items that the code of a module names with `crate::` or `super::`, as paths from the root.
+fn imports<'a>(code: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
+    let mut imports = Vec::new();
+    for (at, start) in code.match_indices("crate::").chain(code.match_indices("super::")) {
+        if code[..at].ends_with("::") || code[..at].ends_with("(in ") {
+            continue;
+        }
+        for path in paths_at(&code[at..]).0 {
+            let ups = path.iter().take_while(|name| **name == "super").count();
+            let (base, rest) =
+                if start == "crate::" { (&[][..], &path[1..]) } else { (&module[..module.len() - ups], &path[ups..]) };
+            imports.push([base, rest].concat());
+        }
+    }
+    imports
+}
+
+/// The position of the layer that has this module or item.
+fn layer_of(layers: &str, path: &[&str]) -> Option<usize> {
+    let parts = layers.split(' ').enumerate().flat_map(|(at, layer)| layer.split('+').map(move |part| (at, part)));
+    let around = parts.filter(|(_, part)| path.starts_with(&part.split('/').collect::<Vec<_>>()));
+    around.max_by_key(|(_, part)| part.len()).map(|(at, _)| at)
+}
+
+/// The path from which `root` exports `name` again; empty if it does not.
+fn origin<'a>(root: &'a str, name: &str) -> Vec<&'a str> {
+    let mut exports = root.split(" use ").skip(1).flat_map(|rest| paths_at(rest.trim_start_matches("crate::")).0);
+    exports.find(|path| path.last() == Some(&name)).unwrap_or_default()
 }
 
 #[test]
 fn the_modules_of_each_crate_are_layers() {
     let mut upward = Vec::new();
     for (folder, layers) in LAYERS {
-        let (source, layers) = (root().join(folder), layers.split(' ').collect::<Vec<_>>());
+        let source = root().join(folder);
         let exports = std::fs::read_to_string(source.join("lib.rs")).expect("the root of the modules");
-        let mut origins = BTreeMap::new();
         let mut files = Vec::new();
         rust_files(&source, &mut files);
         // Tests may use everything, and so may the parts of the driver that only they run.
@@ -262,21 +289,16 @@ fn the_modules_of_each_crate_are_layers() {
                 || ["main.rs", "simulated.rs", "test_util.rs"].iter().any(|name| path.ends_with(name))
         };
         for path in files.iter().filter(|path| !is_exempt(path) && !is_test(path)) {
-            let inside = path.strip_prefix(&source).expect("below the sources");
-            let module = inside.iter().next().expect("a file or folder").to_string_lossy();
-            let layer = layers.iter().position(|name| *name == module.trim_end_matches(".rs"));
-            let layer = layer.unwrap_or_else(|| panic!("add {module} to the layers of {folder}"));
+            let inside = path.strip_prefix(&source).expect("below the sources").to_string_lossy();
+            let module: Vec<&str> = inside.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+            let layer = layer_of(layers, &module).unwrap_or_else(|| panic!("add {inside} to the layers of {folder}"));
             let text = std::fs::read_to_string(path).expect("utf-8 source");
             let code: String =
                 without_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-            // How this file could name the root without `crate::`.
-            let upwards = "super::".repeat(inside.iter().count() - usize::from(path.ends_with("mod.rs")));
-            for used in roots_after(&code, "crate::").into_iter().chain(roots_after(&code, &upwards)) {
-                // A node holds the state of its reports, which in turn read the whole node.
-                let is_held = inside == Path::new("node/mod.rs") && used == "status";
-                let origin = origins.entry(used.to_owned()).or_insert_with(|| origin(&exports, used).to_owned());
-                if !is_held && layers[layer + 1..].iter().any(|above| [used, origin.as_str()].contains(above)) {
-                    upward.push(format!("{}: {used}", path.display()));
+            for used in imports(&code, &module) {
+                let used_layer = layer_of(layers, &used).or_else(|| layer_of(layers, &origin(&exports, used.first()?)));
+                if used_layer > Some(layer) {
+                    upward.push(format!("{}: {}", path.display(), used.join("::")));
                 }
             }
         }

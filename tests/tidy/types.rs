@@ -10,9 +10,9 @@ const WITHOUT_TYPES: [&str; 6] = [
     "kv-node/src/cli/restore/",
     "kv-node/src/cli/import/",
     "kv-node/server/src/shards/",
-    "kv-node/server/src/status/",
+    "kv-node/server/src/monitor/status/",
     "kv-node/server/src/export/",
-    "kv-node/server/src/executor/",
+    "kv-node/server/src/jobs/executor/",
 ];
 /// The module that rewrites the commands of Redis has to know them.
 const REWRITING: &str = "kv-node/src/cli/import/rewrite";

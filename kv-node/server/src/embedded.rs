@@ -48,14 +48,15 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::access::protection::is_loopback;
-use crate::auth::passwords::Passwords;
-use crate::backend::embedded::Embedded;
-use crate::backend::server::ServerBackend;
+use crate::monitor::http;
+use crate::monitor::status::history;
 use crate::node::Node;
-use crate::options::{About, NodeOptions};
-use crate::status::history;
-use crate::{http, server};
+use crate::node::options::{About, NodeOptions};
+use crate::replication::backend::embedded::Embedded;
+use crate::replication::backend::server::ServerBackend;
+use crate::server;
+use crate::users::passwords::Passwords;
+use crate::users::protection::is_loopback;
 
 /// How often the servers exchange their addresses, so that they find one that has moved.
 const ADDRESSES_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,36 +9,24 @@
     allow(missing_docs, rustdoc::private_intra_doc_links, reason = "the pages of `unstable` are for contributors")
 )]
 
-mod access;
-mod assemble;
-mod auth;
-mod backend;
 mod blocking;
-mod calls;
 mod clients;
 mod command;
-mod eviction;
-mod executor;
 mod export;
-mod http;
-mod indexes;
 mod jobs;
+mod memory;
 mod monitor;
 mod node;
-mod options;
-mod ownership;
 mod planted;
-mod process;
+mod proxy;
 mod pubsub;
 mod replication;
-mod sentinel;
 mod session;
 mod shards;
 #[cfg(feature = "testing")]
 mod simulated;
-mod spec;
-mod status;
 mod system;
+mod users;
 
 pub mod embedded;
 pub mod server;
@@ -47,11 +35,11 @@ pub mod testing;
 #[cfg(feature = "unstable")]
 pub mod unstable;
 
-pub use backend::{AnswerCall, Backend, CallRefused, MakeCall, Membership};
+pub use crate::node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
+pub use crate::replication::backend::{AnswerCall, Backend, CallRefused, MakeCall, Membership};
 #[doc(inline)]
 pub use kv_node_resp::REDIS_VERSION;
 pub use node::Node;
-pub use options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
 
 /// The Redis serialization protocol (RESP), versions 2 and 3.
 ///

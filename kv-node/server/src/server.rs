@@ -24,9 +24,6 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::access::protection::is_loopback;
-use crate::access::rules::LOOK_INTERVAL;
-use crate::auth::client_tls::ClientTls;
 use crate::clients::backlog::{Backlog, Listener};
 use crate::clients::connections::NODE_IDS;
 use crate::clients::connections::{Endpoints, PROBE_AFTER, Port};
@@ -36,6 +33,9 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::stalls::Moment;
 use crate::session;
+use crate::users::protection::is_loopback;
+use crate::users::rules::LOOK_INTERVAL;
+use crate::users::tls::client_tls::ClientTls;
 
 /// How long sessions may take to finish when the server stops.
 const STOP_TIME_MAX: Duration = Duration::from_secs(5);
@@ -277,8 +277,8 @@ mod tests {
     use tokio::io::AsyncWriteExt;
 
     use super::*;
-    use crate::backend::testing::TestBackend;
-    use crate::options::About;
+    use crate::node::options::About;
+    use crate::replication::backend::testing::TestBackend;
 
     #[tokio::test]
     async fn a_silent_client_is_probed() {

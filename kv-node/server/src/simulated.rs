@@ -13,13 +13,13 @@ use kv_store::Store;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use crate::access::rules::LOOK_INTERVAL;
 use crate::clients::connections::Endpoints;
-use crate::executor::{self, Waits};
+use crate::jobs::executor::{self, Waits};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::{About, NodeOptions};
+use crate::node::options::{About, NodeOptions};
 pub use crate::session::ClientStream;
+use crate::users::rules::LOOK_INTERVAL;
 use crate::{command, server, session};
 
 /// A node with its sessions and its executor. Call its methods within the runtime of its process.

@@ -40,9 +40,9 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::backend::wall_clock_ms;
 use crate::embedded::{self, Server};
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::wall_clock_ms;
 
 use crate::system::can_share_address;
 

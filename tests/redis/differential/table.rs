@@ -96,7 +96,7 @@ fn rules_may_name_every_command_of_redis() {
     let mut pair = Pair::start();
     let rules: Vec<String> = commands(&mut pair.redis).keys().map(|name| format!("-{name}")).collect();
     let reply = pair.kv.ask(&format!("ACL SETUSER all {}", rules.join(" ")));
-    assert!(!reply.is_error(), "add the command to kv-node/server/src/spec/absent.rs: {reply:?}");
+    assert!(!reply.is_error(), "add the command to kv-node/server/src/command/spec/absent.rs: {reply:?}");
 
     pair.compare(&several("ACL SETUSER ada +@all -debug +debug|sleep -module|load; ACL SETUSER ada -debugg"));
     let [theirs, ours] = [&mut pair.redis, &mut pair.kv].map(|server| server.ask("ACL GETUSER ada").items()[5].text());

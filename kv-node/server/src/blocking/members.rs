@@ -14,9 +14,9 @@ use kv_repl::NodeId;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::backend::{Backend, CallRefused};
-use crate::calls;
 use crate::clients::tickets::ParkingTickets;
+use crate::node::calls;
+use crate::replication::backend::{Backend, CallRefused};
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 /// How often the members are called without a pop, so that an old loss does not seem recent.

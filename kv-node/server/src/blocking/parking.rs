@@ -31,14 +31,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
 use super::members::Members;
-use crate::access::Access;
-use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, Connections};
 use crate::clients::recipient::{Fetch, Recipient};
 use crate::clients::tickets::{
     AT_LEAST_ONCE, AT_MOST_ONCE, PROOF_TIME_MAX, ParkingTicket, ParkingTickets, REACTION_TIME, THROUGH_PROXY,
 };
+use crate::proxy::attachment::Attachment;
 use crate::replication::Replication;
+use crate::users::Access;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a node that stops looks at its workers.

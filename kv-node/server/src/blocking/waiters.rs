@@ -2,7 +2,7 @@
 //!
 //! Only the first of a node's queue follows its key. It goes on when the key has more elements than
 //! are due to others: those of this node that are about to take some, and those of
-//! [other nodes](crate::replication::presence) that have waited for longer. So one element
+//! [other nodes](crate::clients::presence) that have waited for longer. So one element
 //! wakes one client, and many elements are popped in one batch.
 //!
 //! The order between nodes is only a hint. The log decides who gets an element.
@@ -26,8 +26,8 @@ use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::clients::presence::{Presence, Present};
 use crate::replication::Replication;
-use crate::replication::presence::{Presence, Present};
 
 /// How often a key is looked at if the backend has no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

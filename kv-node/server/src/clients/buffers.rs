@@ -16,12 +16,12 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::connections::Connections;
-use super::headroom::Headroom;
-use super::loans::Loans;
 use super::reservations::Reservations;
 use crate::clients::connections::Connection;
-use crate::options::NodeOptions;
+use crate::memory::headroom::Headroom;
+use crate::node::options::NodeOptions;
 use crate::planted::{self, Mistake};
+use crate::proxy::attachment::loans::Loans;
 
 /// A connection that holds less is in no ledger, so ordinary requests touch nothing shared.
 const COUNTED_BYTES_MIN: usize = 32 << 10;

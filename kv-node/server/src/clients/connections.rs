@@ -20,15 +20,15 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::attachment::{Attachment, Ending};
 use super::mailbox::{Gate, Letter};
 use super::recipient::Recipient;
 use super::signal::Signal;
 use super::tickets::{ParkingTicket, ParkingTickets};
-use crate::auth::users::DEFAULT_USER;
 use crate::clients::mailbox::Mailbox;
 use crate::monitor::slow::BlockedTime;
+use crate::proxy::attachment::{Attachment, Ending};
 use crate::replication::stalls::Moment;
+use crate::users::acl::DEFAULT_USER;
 
 /// The last three digits of a client id are those of its node.
 pub(crate) const NODE_IDS: u64 = 1000;
@@ -191,7 +191,7 @@ pub enum Port {
 pub(crate) struct Names {
     /// The user of the connection.
     pub(crate) user: Bytes,
-    /// When that user was added, as in [`User::since`](crate::auth::users::User::since).
+    /// When that user was added, as in [`User::since`](crate::users::acl::User::since).
     pub(crate) user_since: Index,
     /// Set by `CLIENT SETNAME`.
     pub(crate) name: Option<Bytes>,

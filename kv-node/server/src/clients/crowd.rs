@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 
-use crate::spec::{Flags, Group, Spec};
+use crate::command::spec::{Flags, Group, Spec};
 
 /// So many of these commands run before the other tasks and the sockets have had their turn.
 pub(crate) const TURN_COMMANDS_MAX: usize = 4;

@@ -22,8 +22,8 @@ use kv_repl::NodeId;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::backend::Backend;
-use crate::calls;
+use crate::node::calls;
+use crate::replication::backend::Backend;
 
 /// Most cursors of unfinished scans that a node remembers, and most that were used already.
 const OPEN_COUNT_MAX: usize = 1 << 16;

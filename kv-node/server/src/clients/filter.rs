@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use kv_node_resp::parse_integer;
 
-use crate::auth::users::Users;
 use crate::clients::connections::{Connection, is_subscriber};
 use crate::clients::list::flags;
-use crate::spec::{Argument, CommandError, quote};
+use crate::command::spec::{Argument, CommandError, quote};
+use crate::users::acl::Users;
 
 const TYPES: &[Argument] = &[
     Argument::word("normal", "NORMAL"),

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use crate::backend::Backend;
-use crate::calls;
 use crate::clients::connections::{Connection, Connections, is_subscriber};
-use crate::spec::Catalog;
+use crate::command::spec::Catalog;
+use crate::node::calls;
+use crate::replication::backend::Backend;
 
 const LIST_TIME_MAX: Duration = Duration::from_secs(1);
 

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
 use super::signal::Signal;
-use crate::options::MessageLimit;
+use crate::node::options::MessageLimit;
 
 /// Holds up a letter, and those behind it, until it is ready. The letter is dropped unless its
 /// entry comes after the resulting index.

@@ -2,8 +2,6 @@
 //! requests. A session's own state is [`Client`](crate::node::client::Client).
 
 pub(crate) mod aggregations;
-pub(crate) mod allowances;
-pub(crate) mod attachment;
 pub(crate) mod backlog;
 pub(crate) mod buffers;
 pub(crate) mod connections;
@@ -11,21 +9,16 @@ pub(crate) mod counts;
 pub(crate) mod crowd;
 pub(crate) mod cursors;
 pub(crate) mod filter;
-pub(crate) mod headroom;
 pub(crate) mod list;
-pub(crate) mod loans;
 pub(crate) mod mailbox;
 pub(crate) mod monitors;
 pub(crate) mod pause;
 pub(crate) mod places;
-pub(crate) mod proxies;
-pub(crate) mod proxy_ports;
+pub(crate) mod presence;
 pub(crate) mod recipient;
 pub(crate) mod reservations;
-pub(crate) mod shard_positions;
 pub(crate) mod signal;
 pub(crate) mod threads;
 pub(crate) mod tickets;
 pub(crate) mod transaction;
-pub(crate) mod uncertainty;
 pub(crate) mod watched;

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::connections::Connections;
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::{Gate, Letter};
-use crate::spec::{Flags, Request};
+use crate::command::spec::{Flags, Request};
 
 /// A line shows this much of a request, so that one large value does not fill a mailbox.
 const SHOWN_BYTES_MAX: usize = 1 << 20;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
 
 /// The error of Redis for a client beyond the limit.
 pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";

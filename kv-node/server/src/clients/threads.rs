@@ -29,7 +29,7 @@ use kv_node_util::blocking::Lane;
 use kv_node_util::gate::Gate;
 use tokio::sync::Semaphore;
 
-use crate::spec::{Group, Request};
+use crate::command::spec::{Group, Request};
 
 /// Longer arguments are parsed, and longer scripts compiled, while the session blocks.
 const QUICK_ARGUMENT_BYTES_MAX: usize = 64 << 10;

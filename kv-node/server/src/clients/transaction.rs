@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_store::Space;
 use tokio::sync::Semaphore;
 
-use crate::spec::{CommandError, Flags, Spec};
+use crate::command::spec::{CommandError, Flags, Spec};
 
 /// Most bytes of the requests of a transaction. More could not be replicated.
 const BYTES_MAX: usize = kv_repl::COMMAND_BYTES_MAX;

@@ -25,14 +25,14 @@ use kv_store::unstable::OpExt;
 use kv_store::values::Origin;
 use kv_store::{Op, Outcome, Space, StoredValueRef};
 
-use super::proxied::{self, Choices};
 use super::pubsub::Subscribed;
 use super::read::CountedView;
 use super::transaction::{Executed, not_allowed};
 use crate::command::Read;
+use crate::command::spec::{CommandError, Request};
 use crate::jobs::Work;
 use crate::node::client::Client;
-use crate::spec::{CommandError, Request};
+use crate::proxy::planning::{self, Choices};
 
 /// What has to be done for a request.
 pub(crate) enum Action {
@@ -145,7 +145,7 @@ impl Action {
         match self {
             Action::Reply(reply) => scope.reply(reply),
             Action::Report(report) => scope.report(report),
-            Action::Write(write) if !S::IS_JOB && proxied::write_needs_job(client, request, &write.op) => {
+            Action::Write(write) if !S::IS_JOB && planning::write_needs_job(client, request, &write.op) => {
                 scope.execute(work())
             }
             Action::Write(write) => scope.write(write),

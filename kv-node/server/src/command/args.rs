@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::integer;
-use crate::spec::CommandError;
+use crate::command::spec::CommandError;
 
 /// No keyword of any command is longer.
 const KEYWORD_BYTES_MAX: usize = 24;

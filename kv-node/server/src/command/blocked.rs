@@ -18,16 +18,16 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{catalog, check_permissions, slots};
 use crate::blocking::waiters::{Claim, QueuePosition, Wanted};
-use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, UNBLOCKED, Unblocked};
 use crate::clients::transaction::UsedSlots;
+use crate::command::spec::{CommandError, Resuming};
 use crate::jobs::{Item, Job, Work};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::ownership::SlotState;
+use crate::proxy::attachment::Attachment;
 use crate::pubsub::tracking::{Cache, OwnWrites};
 use crate::replication::errors::{WAIT_CUT_SHORT, read_error};
-use crate::spec::{CommandError, Resuming};
+use crate::shards::ownership::SlotState;
 
 /// How often a waiting client makes sure that its node still follows a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

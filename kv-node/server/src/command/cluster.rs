@@ -15,15 +15,15 @@ use kv_store::{Index, ReadView};
 use super::read::LONG;
 use super::table::{Command, help};
 use super::{Action, integer};
-use crate::clients::proxy_ports::NoPort;
+use crate::command::spec::flags::{ANY_TIME, ANY_TIME_FAST};
+use crate::command::spec::{Argument, Category, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::{FollowerMode, split_address};
-use crate::ownership::SlotState;
+use crate::node::options::{FollowerMode, split_address};
+use crate::proxy::attachment::ports::NoPort;
 use crate::replication::staleness::Staleness;
 use crate::shards::map::{Member, Shard, long_id, unavailable_slots};
-use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
+use crate::shards::ownership::SlotState;
 
 const CLUSTER: Command =
     Command { arity: 2, flags: Flags::STALE, group: Group::Cluster, since: "3.0.0", ..Command::DEFAULT };

@@ -2,10 +2,10 @@
 
 use kv_node_resp::{Frame, FrameExt};
 
+use crate::command::spec::{Handling, Request};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::shards::common::change::Change;
-use crate::spec::{Handling, Request};
 
 pub(super) const COMMANDS: [&str; 13] = [
     "acl|setuser",

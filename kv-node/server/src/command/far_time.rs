@@ -6,8 +6,8 @@ use kv_store::Op;
 use kv_store::unstable::has_absolute_time;
 
 use super::Action;
+use crate::command::spec::CommandError;
 use crate::node::Node;
-use crate::spec::CommandError;
 
 pub(super) fn check(node: &Node, action: &Action) -> Result<(), CommandError> {
     let Action::Write(write) = action else { return Ok(()) };

@@ -6,13 +6,13 @@ use kv_store::limits::KEY_BYTES_MAX;
 use kv_store::values::hyperloglog::{HyperLogLogOp, estimate_cardinality};
 
 use crate::command::collection::KEY;
+use crate::command::spec::flags::{READ, WRITE, WRITE_FAST};
+use crate::command::spec::keys::{self, KeyFlags, Keys};
+use crate::command::spec::{Argument, CommandError, Group};
 use crate::command::table::Command;
 use crate::command::{Action, Read};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, WRITE, WRITE_FAST};
-use crate::spec::keys::{self, KeyFlags, Keys};
-use crate::spec::{Argument, CommandError, Group};
 
 /// Counting one HyperLogLog takes about as long as reading so many keys.
 const COUNT_COST: usize = 32;

@@ -19,14 +19,14 @@ mod http;
 mod hyperloglog;
 mod json;
 mod kv;
-pub(crate) mod proxied;
 mod pubsub;
 pub(crate) mod read;
 mod read_only;
 mod scripting;
-mod search;
+pub(crate) mod search;
 mod server;
 pub(crate) mod slots;
+pub(crate) mod spec;
 mod stream;
 mod string;
 mod table;
@@ -43,14 +43,15 @@ use kv_store::unstable::ReadViewExt;
 use kv_store::{ReadView, Space};
 
 use self::generic::keyspace::database;
-use crate::auth::users::Context;
 use crate::clients::list::connection_line;
 use crate::clients::pause::Paused;
+use crate::command::spec::{CommandError, Flags, Group, Handling, Request, Spec};
 use crate::node::client::Client;
+use crate::node::startup::rollback::Guard;
+use crate::proxy::planning;
 use crate::replication::errors;
-use crate::replication::rollback::Guard;
 use crate::replication::staleness::Staleness;
-use crate::spec::{CommandError, Flags, Group, Handling, Request, Spec};
+use crate::users::acl::Context;
 
 pub(crate) use self::action::{Action, Derive, Peer, Reply, Report, Scope, SessionAction, Write};
 pub(crate) use self::function::Libraries;
@@ -152,7 +153,7 @@ pub(crate) fn check_permissions(client: &Client, request: Request<'_>) -> Result
 /// The same, as if the connection had selected this database.
 fn check_permissions_in(client: &Client, request: Request<'_>, database: Space) -> Result<(), CommandError> {
     let command = request.known()?;
-    if !client.has_acl() || proxied::needs_no_check(client, command) {
+    if !client.has_acl() || planning::needs_no_check(client, command) {
         return Ok(());
     }
     let user = &client.login.user;
@@ -320,7 +321,7 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     if !command.accepts(request.args.len()) {
         return Err(CommandError::Arity(command.name));
     }
-    if proxied::needs_no_check(client, command) {
+    if planning::needs_no_check(client, command) {
         return Ok(command);
     }
     check_permissions(client, request)?;

@@ -17,13 +17,13 @@ use super::table::{Command, help, misused_subcommand};
 use super::{Action, catalog, may_send};
 use crate::clients::mailbox::{Gate, Letter};
 use crate::command::Write;
+use crate::command::spec::flags::ANY_TIME;
+use crate::command::spec::keys::{KeyFlags, Keys, Reach};
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 use crate::node::client::{Client, Planning};
 use crate::planted::{self, Mistake};
 use crate::pubsub::subscriptions::{Kind, SWITCH_CHANNEL};
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::ANY_TIME;
-use crate::spec::keys::{KeyFlags, Keys, Reach};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 
 /// Most channels and patterns of a connection, and most bytes of their names.
 const COUNT_MAX: usize = 1_000_000;

@@ -18,12 +18,12 @@ use kv_store::transactions::Failure;
 use kv_store::unstable::{OpExt, ReadViewExt};
 use kv_store::{Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
 
-use crate::backend::Backend;
-use crate::eviction::Uses;
+use crate::command::spec::Request;
+use crate::memory::eviction::Uses;
 use crate::monitor::counters::Lookups;
 use crate::node::Node;
+use crate::replication::backend::Backend;
 use crate::replication::errors::reply_to_write;
-use crate::spec::Request;
 
 /// The number of keys of a read that looks at all of them, or takes long for another reason.
 pub(crate) const LONG: usize = 1 << 20;
@@ -295,7 +295,7 @@ impl Read {
     }
 
     /// The size of what the outcomes of these ops share with this state.
-    pub(super) fn logged_bytes(&self, keys: &[Bytes], state: &ReadView) -> u64 {
+    pub(crate) fn logged_bytes(&self, keys: &[Bytes], state: &ReadView) -> u64 {
         let bytes_of = |stored: StoredValueRef<'_>| match self.extent {
             Extent::Part(first, last) => stored.part(first, last).value.len() as u64,
             Extent::Values => stored.value.len() as u64,

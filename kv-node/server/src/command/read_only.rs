@@ -1,6 +1,6 @@
 //! Which commands a read-only server runs.
 
-use crate::spec::{Flags, Spec};
+use crate::command::spec::{Flags, Spec};
 
 /// The commands for administrators that change nothing in the cluster but marks, which `verify`
 /// needs. Any other one is refused, and so is one that is added later.

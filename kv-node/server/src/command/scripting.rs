@@ -1,7 +1,7 @@
 //! `EVAL`, `EVALSHA` and `SCRIPT`.
 //!
-//! `SCRIPT LOAD` stores a script in the system space, where the [executor](crate::executor) finds
-//! it by its SHA-1. The scripts of `EVAL` are only in a cache of the client's node. For them,
+//! `SCRIPT LOAD` stores a script in the system space, where the [executor](crate::jobs::executor)
+//! finds it by its SHA-1. The scripts of `EVAL` are only in a cache of the client's node. For them,
 //! `EVALSHA` becomes `EVAL` before the executor gets it.
 
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use kv_store::{Condition, Expiry, Op, Outcome, ReadView, Space, end_of_prefix};
 
 use super::table::{Command, help};
 use super::{Action, Libraries, Read};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 use crate::jobs::{Work, keys_count};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 

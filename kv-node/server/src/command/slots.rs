@@ -11,20 +11,20 @@ use kv_store::unstable::{hash_tag, slot_of};
 use kv_store::{Outcome, Space};
 
 use super::common;
-use crate::access::rules::Rules;
-use crate::clients::proxy_ports::ProxyPorts;
 use crate::clients::transaction::{Transaction, UsedSlots};
 use crate::clients::watched::Watches;
+use crate::command::spec::keys::KeyFlags;
+use crate::command::spec::{CommandError, Flags, Handling, Request, Spec};
 use crate::jobs::{Item, Work};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::ownership::{SlotState, Stage};
 use crate::planted::{self, Mistake};
+use crate::proxy::attachment::ports::ProxyPorts;
 use crate::replication::errors::{self, MOVING};
 use crate::replication::staleness::Staleness;
 use crate::shards::map::Owner;
-use crate::spec::keys::KeyFlags;
-use crate::spec::{CommandError, Flags, Handling, Request, Spec};
+use crate::shards::ownership::{SlotState, Stage};
+use crate::users::rules::Rules;
 
 const NEEDS_OPTION: &str = "this node belongs to a shard, but runs without --shard";
 const READERS_OF_MAP: [&str; 3] = ["cluster|slots", "cluster|shards", "cluster|nodes"];
@@ -90,7 +90,7 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
     if is_sort(command) { check_patterns(&request[2..], slot) } else { Ok(()) }
 }
 
-pub(super) fn uses_data(command: &Spec) -> bool {
+pub(crate) fn uses_data(command: &Spec) -> bool {
     command.may_write() || command.flags.contains(Flags::READONLY)
 }
 
@@ -357,7 +357,7 @@ fn check_patterns(mut options: &[Bytes], slot: u16) -> Result<(), CommandError> 
 mod tests {
     use super::*;
     use crate::command::catalog;
-    use crate::ownership::{Claims, Incoming, Ownership};
+    use crate::shards::ownership::{Claims, Incoming, Ownership};
 
     #[test]
     fn the_epoch_of_a_target_waits_for_slots_that_may_have_been_released() {

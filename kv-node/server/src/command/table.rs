@@ -17,9 +17,9 @@ use super::string::{self, bitfield, bits, conditional, lcs, numbers, put};
 use super::{
     Action, Handler, cluster, function, geo, hyperloglog, json, pubsub, scripting, search, stream, transaction,
 };
+use crate::command::spec::keys::{Keys, Reach};
+use crate::command::spec::{Catalog, CommandError, Flags, Group, Handling, Spec};
 use crate::node::client::Client;
-use crate::spec::keys::{Keys, Reach};
-use crate::spec::{Catalog, CommandError, Flags, Group, Handling, Spec};
 
 /// A row as it is written, with its handler.
 pub(super) type Command = Spec<Handler>;
@@ -162,7 +162,7 @@ pub(super) fn misused_subcommand(request: &[Bytes]) -> CommandError {
 #[cfg(test)]
 mod tests {
     use super::catalog;
-    use crate::spec::Resuming;
+    use crate::command::spec::Resuming;
 
     #[test]
     fn commands_on_data_are_resumed_and_administration_is_not() {

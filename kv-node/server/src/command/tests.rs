@@ -37,11 +37,11 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::clock::pause_clock;
-use crate::backend::Backend;
-use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::{About, NodeOptions};
+use crate::node::options::{About, NodeOptions};
+use crate::replication::backend::Backend;
+use crate::replication::backend::testing::{PATIENCE, TestBackend};
 use crate::session;
 
 /// A node with this backend.

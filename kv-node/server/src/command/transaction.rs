@@ -2,8 +2,8 @@
 //!
 //! Requests between `MULTI` and `EXEC` are checked and kept. `EXEC` makes one op of them, which all
 //! replicas apply at once: the watched versions are its conditions, and reads are ops like writes.
-//! A transaction that only reads is a read. The [executor](crate::executor) runs one that has a
-//! command without an op, that watches an absent key, or whose reads could take much memory.
+//! A transaction that only reads is a read. The [executor](crate::jobs::executor) runs one that has
+//! a command without an op, that watches an absent key, or whose reads could take much memory.
 //!
 //! As in Redis, a command with a mistake fails alone. A limit of the server discards the whole
 //! transaction.
@@ -18,7 +18,6 @@ use kv_store::transactions::Failure;
 use kv_store::{Index, Op, Outcome, Space};
 
 use super::action::SessionAction;
-use super::proxied::{self, Choices, Pinned};
 use super::pubsub::Subscribed;
 use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing, TOO_MANY_ELEMENTS};
 use super::table::Command;
@@ -27,13 +26,14 @@ use crate::clients::crowd::{TURN_COMMANDS_MAX, takes_turns};
 use crate::clients::transaction::Transaction;
 use crate::clients::watched::{Tracked, Watches, unchanged};
 use crate::command::read::Cost;
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 use crate::command::{Report, Scope, Write};
 use crate::jobs::{Item, Passenger, Work};
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::proxy::planning::{self, Choices, Pinned};
 use crate::replication::errors::{self, reply_to_write};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Resuming, Spec};
 
 const TRANSACTION: Command = Command {
     group: Group::Transactions,
@@ -254,7 +254,7 @@ fn needs_receipt(client: &Client, parts: &[(Space, Part)], watched: &Watches) ->
         }
     }
     // An entry has room for the receivers of one message.
-    ops_bytes > proxied::OPS_BYTES_MAX || messages_count > 1
+    ops_bytes > planning::OPS_BYTES_MAX || messages_count > 1
 }
 
 fn without_spaces(parts: Vec<(Space, Part)>) -> Vec<Part> {

@@ -1,8 +1,9 @@
 //! Jobs: scripts, and other requests that compute their writes from the state.
 //!
 //! Here they are made, sent to the leader (`route`, `wire`), and queued for the thread of the
-//! [executor](crate::executor).
+//! [executor](crate::jobs::executor).
 
+pub(crate) mod executor;
 mod notice;
 mod origin;
 mod passenger;
@@ -18,7 +19,7 @@ use kv_store::{Index, Space};
 
 use self::trace::Trace;
 use crate::clients::watched::Watched;
-use crate::spec::CommandError;
+use crate::command::spec::CommandError;
 
 pub(crate) use self::notice::LockNotice;
 pub(crate) use self::origin::{Address, Origin, PendingLines};
@@ -35,7 +36,7 @@ pub(crate) struct Job {
     pub(crate) work: Work,
     pub(crate) protocol: Protocol,
     pub(crate) user: Bytes,
-    /// When that user was added, as in [`User::since`](crate::auth::users::User::since).
+    /// When that user was added, as in [`User::since`](crate::users::acl::User::since).
     pub(crate) user_since: Index,
 }
 
@@ -49,7 +50,7 @@ impl Job {
     }
 }
 
-/// Requests that the [executor](crate::executor) runs with no others in between.
+/// Requests that the [executor](crate::jobs::executor) runs with no others in between.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Work {
     /// The requests, or their replies.

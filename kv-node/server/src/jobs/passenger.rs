@@ -1,6 +1,6 @@
 //! Plain commands and transactions that run as jobs, because their batch has a job anyway.
 
-use crate::spec::{Flags, Group, Handling, Request};
+use crate::command::spec::{Flags, Group, Handling, Request};
 
 /// Marks work that could also do without the executor, and says what it would be then.
 ///

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use crate::backend::Backend;
-use crate::clients::attachment::Departure;
 use crate::jobs::{Job, LockNotice};
+use crate::proxy::attachment::Departure;
+use crate::replication::backend::Backend;
 
 /// Starts the thread that carries out the orders of a queue.
 pub(crate) type StartExecutor = Box<dyn Fn(Orders, Arc<KillSwitch>) -> io::Result<()> + Send + Sync>;

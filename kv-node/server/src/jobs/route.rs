@@ -23,12 +23,12 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::queue::{JobQueue, StartExecutor};
-use crate::backend::Backend;
-use crate::backend::CallRefused;
-use crate::calls;
-use crate::clients::attachment::Attachment;
 use crate::jobs::{Done, Job, Rest, RunAt, wire};
 use crate::monitor::counters::Counters;
+use crate::node::calls;
+use crate::proxy::attachment::Attachment;
+use crate::replication::backend::Backend;
+use crate::replication::backend::CallRefused;
 use crate::replication::{Replication, errors};
 
 /// How often jobs are sent without any of them being executed.

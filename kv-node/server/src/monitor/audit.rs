@@ -11,8 +11,8 @@ use kv_node_resp::{Frame, FrameExt};
 use kv_store::Space;
 use tracing::{Level, debug, enabled, info};
 
-use crate::spec::secrets::{PASSWORD_SETTINGS, REDACTED, follows};
-use crate::spec::{Handling, Request};
+use crate::command::spec::secrets::{PASSWORD_SETTINGS, REDACTED, follows};
+use crate::command::spec::{Handling, Request};
 
 /// A line shows this much of an argument, and no further argument once it has this length.
 const ARGUMENT_BYTES_MAX: usize = 256;

@@ -1,7 +1,10 @@
-//! What a node counts and measures of its requests.
+//! What operators see of a node: counters and logs, its status, and the HTTP port.
 
 pub(crate) mod audit;
 pub(crate) mod certificates;
 pub(crate) mod counters;
+pub(crate) mod http;
 pub(crate) mod latencies;
+pub(crate) mod sentinel;
 pub(crate) mod slow;
+pub(crate) mod status;

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::backend::wall_clock_ms;
-use crate::spec::{OwnedRequest, Request};
+use crate::command::spec::{OwnedRequest, Request};
+use crate::replication::backend::wall_clock_ms;
 
 /// Most words of a request that the log keeps.
 const WORDS_MAX: usize = 32;

@@ -15,11 +15,12 @@
 //!
 //! Above them, a [`client`] has the whole node, and `status` reports on all of it.
 
-pub(crate) mod bootstrap;
+pub(crate) mod assemble;
+pub(crate) mod calls;
 pub(crate) mod client;
-pub(crate) mod edited_options;
-mod leader_room;
-pub(crate) mod memory;
+pub(crate) mod options;
+pub(crate) mod process;
+pub(crate) mod startup;
 
 use std::io;
 use std::pin::pin;
@@ -34,13 +35,9 @@ use kv_node_resp::{Frame, FrameExt};
 use kv_repl::unstable::ReplicatedStoreExt;
 use tokio::sync::Semaphore;
 
-use crate::access::Access;
-use crate::backend::{Backend, kept_messages_bytes_max, wall_clock_ms};
 use crate::blocking::parking::Parking;
 use crate::blocking::waiters::Waiters;
-use crate::calls;
 use crate::clients::aggregations::Aggregations;
-use crate::clients::attachment::Attachments;
 use crate::clients::buffers::Buffers;
 use crate::clients::connections::Connections;
 use crate::clients::crowd::Crowd;
@@ -49,31 +46,34 @@ use crate::clients::list::own_lines;
 use crate::clients::monitors::Monitors;
 use crate::clients::pause::Pause;
 use crate::clients::places::Places;
-use crate::clients::proxies::Proxies;
+use crate::clients::presence::Presence;
 use crate::clients::threads::Threads;
-use crate::eviction::Eviction;
+use crate::command::search::indexes::Indexes;
+use crate::command::spec::Catalog;
 use crate::export::Replicas;
 use crate::export::backups::BACKUPS_COUNT_MAX;
-use crate::indexes::Indexes;
 use crate::jobs::{Jobs, Orders};
+use crate::memory::eviction::Eviction;
 use crate::monitor::counters::Counters;
 use crate::monitor::latencies::Latencies;
+use crate::monitor::sentinel::Sentinel;
 use crate::monitor::slow::Slow;
-use crate::options::{About, FollowerMode, NodeOptions, split_address};
-use crate::ownership::{Ownership, Stage};
-use crate::process::Process;
+use crate::monitor::status::board::Board;
+use crate::monitor::status::conditions::Incidents;
+use crate::monitor::status::files::Files;
+use crate::monitor::status::history::History;
+use crate::monitor::status::overview;
+use crate::node::options::{About, FollowerMode, NodeOptions, split_address};
+use crate::node::process::Process;
+use crate::proxy::attachment::Attachments;
+use crate::proxy::registry::Proxies;
 use crate::pubsub::PubSub;
 use crate::replication::Replication;
-use crate::replication::presence::Presence;
-use crate::sentinel::Sentinel;
+use crate::replication::backend::{Backend, kept_messages_bytes_max, wall_clock_ms};
 use crate::shards::Shards;
 use crate::shards::map::Shard;
-use crate::spec::Catalog;
-use crate::status::board::Board;
-use crate::status::conditions::Incidents;
-use crate::status::files::Files;
-use crate::status::history::History;
-use crate::status::overview;
+use crate::shards::ownership::{Ownership, Stage};
+use crate::users::Access;
 
 /// What the executor needs to run the jobs of a node.
 pub(crate) struct Executor {
@@ -322,7 +322,7 @@ impl Node {
                 .unwrap_or_default(),
             [calls::GIVEN_OPTIONS] => self.replication.answer_about_options(),
             [calls::DECIDE_OPTIONS] => {
-                edited_options::decide(&self).await;
+                startup::edited_options::decide(&self).await;
                 Bytes::new()
             }
             [calls::HEADROOM] => self.buffers.headroom.encode(),

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A gap is never silent: if the feed has one, or the node cannot reach a leader, all of them are
-//! disconnected. The clients of a proxy [resume](super::resuming) instead.
+//! disconnected. The clients of a proxy [resume](crate::proxy::messages) instead.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -22,12 +22,12 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::PubSub;
-use crate::backend::kept_messages_bytes_max;
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::Letter;
 use crate::pubsub::other_shards::OtherShards;
 use crate::pubsub::subscriptions::{Kind, Published, Source, Subscribers};
 use crate::pubsub::tracking::Caches;
+use crate::replication::backend::kept_messages_bytes_max;
 
 /// How often a node with listeners makes sure that it still follows a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ pub(crate) struct Registry {
     current_at: Option<Instant>,
     /// The size of the messages on all channels since the positions were renewed.
     pub(super) passed_bytes: usize,
-    pub(super) other_shards: OtherShards,
+    pub(crate) other_shards: OtherShards,
     pub(crate) caches: Caches,
 }
 
@@ -62,13 +62,13 @@ impl Listeners {
     }
 
     /// Keeps further messages from being delivered.
-    pub(super) fn take_turn(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn take_turn(&self) -> MutexGuard<'_, ()> {
         self.turn.try_lock().unwrap_or_else(|| block(|| self.turn.lock()))
     }
 
     /// The last entry whose messages were delivered. It changes no further while the registry is
     /// locked, except across entries without messages.
-    pub(super) fn delivered_until(&self) -> Index {
+    pub(crate) fn delivered_until(&self) -> Index {
         Index::new(self.delivered_until.load(Ordering::Acquire))
     }
 
@@ -170,7 +170,7 @@ impl PubSub {
     }
 
     /// Delivers all that the feed has. It has the items of all entries up to `last`.
-    pub(super) fn dispatch_until(&self, last: Index) {
+    pub(crate) fn dispatch_until(&self, last: Index) {
         // A session checks the permissions of its subscriptions against the users, so they must be
         // as new as the items. Reading them can wait for a slow command, and must not hold the
         // registry meanwhile: other tasks wait for that lock without yielding their thread.

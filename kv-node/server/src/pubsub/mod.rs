@@ -4,7 +4,6 @@
 pub(crate) mod listeners;
 pub(crate) mod notifications;
 pub(crate) mod other_shards;
-mod resuming;
 pub(crate) mod subscription_start;
 pub(crate) mod subscriptions;
 mod topology;
@@ -16,13 +15,13 @@ use tokio::sync::watch;
 
 use self::listeners::Listeners;
 use self::subscription_start::Timeline;
-use crate::access::Access;
 use crate::clients::connections::Connections;
+use crate::clients::presence::Presence;
 use crate::replication::Replication;
-use crate::replication::presence::Presence;
+use crate::users::Access;
 
 pub(crate) struct PubSub {
-    replication: Arc<Replication>,
+    pub(crate) replication: Arc<Replication>,
     access: Arc<Access>,
     connections: Arc<Connections>,
     presence: Presence,

@@ -22,15 +22,15 @@ use kv_store::Index;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::resuming::Interest;
 use super::subscription_start::Start;
 use super::subscriptions::{Kind, Published, Subscriber, Subscribers};
 use super::{PubSub, notifications};
-use crate::backend::kept_messages_bytes_max;
-use crate::clients::attachment::Attachment;
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::Letter;
-use crate::clients::shard_positions::{Intake, ShardPosition, ShardPositions};
+use crate::proxy::attachment::Attachment;
+use crate::proxy::attachment::shard_positions::{Intake, ShardPosition, ShardPositions};
+use crate::proxy::messages::Interest;
+use crate::replication::backend::kept_messages_bytes_max;
 
 /// A node keeps this many times more of its own shard's messages than of all others together.
 const OWN_SHARE: usize = 4;
@@ -50,7 +50,7 @@ pub(crate) struct Progress {
 }
 
 /// The newest messages of the other shards.
-pub(super) struct OtherShards {
+pub(crate) struct OtherShards {
     senders: BTreeMap<u64, Sender>,
     bytes_max: usize,
     arrivals_count: u64,
@@ -100,7 +100,7 @@ impl Default for OtherShards {
 
 impl OtherShards {
     /// The positions of a subscriber that has got all that this node has delivered.
-    pub(super) fn positions(&self, intake: &Intake) -> ShardPositions {
+    pub(crate) fn positions(&self, intake: &Intake) -> ShardPositions {
         let position_of = |(shard, sender): (&u64, &Sender)| {
             let resumed_at = intake.resumed_at().and_then(|positions| positions.get(shard));
             let ahead = resumed_at.filter(|position| position.covers(&sender.position));

@@ -34,8 +34,8 @@ use kv_store::{Index, Store};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::calls;
 use crate::clients::mailbox::Gate;
+use crate::node::calls;
 use crate::planted::{self, Mistake};
 use crate::replication::Replication;
 
@@ -160,7 +160,7 @@ impl Start {
     }
 
     /// For a subscription that gets exactly the messages after this entry.
-    pub(super) fn at(after: Index) -> Start {
+    pub(crate) fn at(after: Index) -> Start {
         Start { handled_at: Instant::now(), log_end: LogEnd::default(), after, committed_before: None }
     }
 

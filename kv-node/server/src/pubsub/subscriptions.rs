@@ -15,9 +15,9 @@ use kv_store::{Index, Term};
 use super::{PubSub, notifications};
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::Letter;
-use crate::clients::shard_positions::ShardPosition;
+use crate::clients::presence::Present;
+use crate::proxy::attachment::shard_positions::ShardPosition;
 use crate::pubsub::subscription_start::{Start, Verdict};
-use crate::replication::presence::Present;
 
 /// The channel on which a Sentinel announces a new leader.
 pub(crate) const SWITCH_CHANNEL: &str = "+switch-master";
@@ -28,7 +28,7 @@ pub(crate) const SWITCH_CHANNEL: &str = "+switch-master";
 const PROXIED: u8 = 0xff;
 
 /// The kind of a subscription. It is also the first byte of its
-/// [topic](crate::replication::presence).
+/// [topic](crate::clients::presence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Channel,
@@ -188,17 +188,17 @@ pub(crate) struct Subscribers(BTreeMap<(Bytes, u64), Subscriber>);
 
 /// A message for subscribers.
 pub(crate) struct Published<'a> {
-    pub(super) index: Index,
+    pub(crate) index: Index,
     /// For the message of another shard: that shard, and the entry in its log.
     pub(super) origin: Option<(u64, &'a ShardPosition)>,
-    pub(super) kind: Kind,
-    pub(super) channel: &'a Bytes,
-    pub(super) text: &'a Bytes,
+    pub(crate) kind: Kind,
+    pub(crate) channel: &'a Bytes,
+    pub(crate) text: &'a Bytes,
 }
 
 impl Published<'_> {
     /// Visits what subscribers get for a message of this entry.
-    pub(super) fn for_each_of(index: Index, message: &Message, mut visit: impl FnMut(&Published<'_>)) {
+    pub(crate) fn for_each_of(index: Index, message: &Message, mut visit: impl FnMut(&Published<'_>)) {
         let mut publish =
             |kind, channel: &Bytes, text: &Bytes| visit(&Published { index, origin: None, kind, channel, text });
         match message {
@@ -222,7 +222,7 @@ impl Published<'_> {
 
 impl Subscribers {
     /// Only this subscriber, with these subscriptions.
-    pub(super) fn of_one(subscriber: &Subscriber, all: &[(Kind, Bytes)]) -> Subscribers {
+    pub(crate) fn of_one(subscriber: &Subscriber, all: &[(Kind, Bytes)]) -> Subscribers {
         let each = |(kind, name): &(Kind, Bytes)| ((kind.topic(name), subscriber.connection.id), subscriber.clone());
         Subscribers(all.iter().map(each).collect())
     }
@@ -257,7 +257,7 @@ impl Subscribers {
     }
 
     /// Gives what an entry has sent to all whom it concerns.
-    pub(super) fn deliver_logged(&self, pubsub: &PubSub, index: Index, message: &Message, current_at: Option<Instant>) {
+    pub(crate) fn deliver_logged(&self, pubsub: &PubSub, index: Index, message: &Message, current_at: Option<Instant>) {
         Published::for_each_of(index, message, |published| self.deliver(pubsub, published, current_at));
     }
 

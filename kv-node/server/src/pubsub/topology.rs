@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::PubSub;
 use super::subscriptions::Source;
 use crate::clients::mailbox::Letter;
-use crate::options::join_address;
+use crate::node::options::join_address;
 
 /// The default configuration channel of StackExchange.Redis. Clients may publish to it too.
 const CHANNEL: &str = "__Booksleeve_MasterChanged";

@@ -18,9 +18,10 @@ use kv_store::unstable::OpExt;
 use kv_store::{Op, Outcome, Store};
 use tokio::time::sleep;
 
-use super::{Replication, empty_start};
-use crate::backend::Backend;
-use crate::calls;
+use super::Replication;
+use crate::node::calls;
+use crate::node::startup::empty_start;
+use crate::replication::backend::Backend;
 
 /// The setting that ends the bootstrap. After it, only the hash function and the settings of an
 /// empty start or a rollback still get first values.

@@ -20,7 +20,7 @@ use kv_store::Index;
 use tokio::time::timeout;
 
 use super::Replication;
-use crate::calls;
+use crate::node::calls;
 
 /// How long a look at the followers waits for the event loop, which alone knows how far they are.
 const LOGS_TIME_MAX: Duration = Duration::from_secs(1);

@@ -2,25 +2,18 @@
 //! about the cluster. All other services build on it.
 
 pub(crate) mod availability;
-pub(crate) mod bootstrap;
+pub(crate) mod backend;
 mod catch_up;
-pub(crate) mod empty_start;
 pub(crate) mod errors;
 pub(crate) mod first_values;
 pub(crate) mod followers;
-pub(crate) mod given_options;
-pub(crate) mod hash_function;
 mod levels;
 pub(crate) mod peers;
 mod preparation;
-pub(crate) mod presence;
-pub(crate) mod recall;
-pub(crate) mod rollback;
 pub(crate) mod settings;
 pub(crate) mod staleness;
 pub(crate) mod stalls;
 mod submit;
-pub(crate) mod succession;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -31,15 +24,15 @@ use kv_store::{ReadView, Store};
 use tokio::sync::Semaphore;
 
 use self::availability::Availability;
-use self::bootstrap::Bootstrap;
 use self::catch_up::CatchUp;
-use self::given_options::GivenOptions;
 use self::preparation::Preparations;
-use self::recall::RECALLS_COUNT_MAX;
 use self::staleness::Confirmed;
 use self::stalls::Stalls;
-use crate::backend::Backend;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::node::startup::given_options::GivenOptions;
+use crate::node::startup::hold::Bootstrap;
+use crate::proxy::recall::RECALLS_COUNT_MAX;
+use crate::replication::backend::Backend;
 
 pub struct Replication {
     pub(crate) backend: Arc<dyn Backend>,
@@ -54,7 +47,7 @@ pub struct Replication {
     pub(crate) given_options: GivenOptions,
     confirmed: Confirmed,
     preparations: Preparations,
-    recall_permits: Semaphore,
+    pub(crate) recall_permits: Semaphore,
     lease_reads: bool,
     /// The script timeout, unless the cluster has a setting for it.
     script_time_default: Duration,

@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::Replication;
-use crate::calls;
+use crate::node::calls;
 
 /// Combining fewer elements takes only some milliseconds.
 const ELEMENTS_COUNT_MIN: u64 = 10_000;

@@ -8,7 +8,7 @@ use kv_store::unstable::{UNDER_RULES_BYTES_MAX, write_under};
 use kv_store::{Index, Op, Outcome};
 
 use super::Replication;
-use super::rollback::Guard;
+use crate::node::startup::rollback::Guard;
 use crate::replication::errors;
 
 impl Replication {

@@ -7,8 +7,8 @@ use super::outbox::Reply;
 use super::socket::Interest;
 use super::stream::ClientStream;
 use super::{End, Session};
-use crate::access::protection::Admission;
 use crate::clients::places::OVERFLOW_SILENCE_MAX;
+use crate::users::protection::Admission;
 
 impl<S: ClientStream> Session<S> {
     /// Whether protected mode refuses the client. Then it has been told.

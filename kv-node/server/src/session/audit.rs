@@ -7,9 +7,9 @@ use kv_node_resp::{Frame, FrameExt, parse_integer};
 use kv_store::Space;
 
 use crate::clients::transaction::Transaction;
+use crate::command::spec::{Handling, Request};
 use crate::monitor::audit::{AuditLine, Caller, Outcome, Via};
 use crate::node::client::Client;
-use crate::spec::{Handling, Request};
 
 pub(super) enum Audited {
     Request(AuditLine),

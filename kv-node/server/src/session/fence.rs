@@ -18,15 +18,15 @@
 
 use kv_node_resp::{Code, Effect, Frame, Refusal};
 
+use crate::command::spec::{Flags, Group, Request, Spec};
 use crate::node::client::Client;
-use crate::spec::{Flags, Group, Request, Spec};
 
 #[derive(Default)]
-pub(super) struct Fence {
+pub(crate) struct Fence {
     /// The first position at which writes are refused, and their reply.
     refusal: Option<(usize, Frame)>,
     /// The first position that gets no reply.
-    pub(super) closes_at: Option<usize>,
+    pub(crate) closes_at: Option<usize>,
     /// Whether the client is behind a proxy that can resume it.
     is_resumable: bool,
     /// Whether a write of the pipeline may have run, as far as a refusal has made that matter.
@@ -37,7 +37,7 @@ const AFTER_UNKNOWN: Refusal =
     Refusal::new(Code::ClusterDown, "an earlier write of this pipeline was not acknowledged", Effect::NotWritten);
 
 /// Whether a client that can resume tries another node, instead of getting this refusal.
-pub(super) fn moves_client(client: &Client, refusal: &Refusal) -> bool {
+pub(crate) fn moves_client(client: &Client, refusal: &Refusal) -> bool {
     match refusal.code {
         // A leader gives way to a node that has room, if there is one.
         Code::DiskFull => !client.node.backend.is_cluster_short_of_disk(),
@@ -60,7 +60,7 @@ impl Fence {
     }
 
     /// Whether the first so many replies say that the writes behind them are refused.
-    pub(super) fn refuses_writes_behind(&self, count: usize) -> bool {
+    pub(crate) fn refuses_writes_behind(&self, count: usize) -> bool {
         self.refusal.as_ref().is_some_and(|(first, _)| *first <= count)
     }
 
@@ -118,7 +118,7 @@ impl Fence {
         }
     }
 
-    pub(super) fn close_at(&mut self, position: usize) {
+    pub(crate) fn close_at(&mut self, position: usize) {
         self.closes_at = Some(self.closes_at.map_or(position, |first| first.min(position)));
     }
 

@@ -17,14 +17,14 @@ use bytes::{Bytes, BytesMut};
 use kv_node_resp::{Oversized, RequestDecoder, RequestDecoderExt, RequestError};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::proxied::Frames;
 use super::reading::{poll_append, poll_discard, release_if_empty};
 use crate::clients::buffers::{Buffer, Share};
 use crate::clients::connections::Connection;
 use crate::clients::reservations::Reservation;
+use crate::command::spec::{Catalog, OwnedRequest, Resuming};
 use crate::node::client::Client;
 use crate::planted::{Mistake, rule};
-use crate::spec::{Catalog, OwnedRequest, Resuming};
+use crate::proxy::session::Frames;
 
 /// Most requests of a batch.
 const BATCH_REQUESTS_MAX: usize = 4096;
@@ -460,8 +460,8 @@ impl<R: AsyncRead + Unpin> Inbox<R> {
 
 /// Requests that arrived together, and the error or end of input after them, if any.
 #[derive(Default)]
-pub(super) struct Received {
-    pub(super) requests: Vec<OwnedRequest>,
+pub(crate) struct Received {
+    pub(crate) requests: Vec<OwnedRequest>,
     /// Length of all arguments.
     bytes: usize,
     arguments_count: usize,
@@ -474,7 +474,7 @@ pub(super) struct Received {
     pub(super) end: Option<RequestError>,
     /// For the client of a proxy: the place in its input at which each request ends, and then the
     /// oversized one.
-    pub(super) ends: Vec<u64>,
+    pub(crate) ends: Vec<u64>,
 }
 
 impl Received {

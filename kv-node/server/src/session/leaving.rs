@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::proxied::Attaching;
 use super::socket::Socket;
 use super::stream::ClientStream;
 use super::{End, Session, replica};
-use crate::clients::attachment::Ending;
 use crate::command::Peer;
+use crate::proxy::attachment::Ending;
+use crate::proxy::session::Attaching;
 
 impl<S: ClientStream> Session<S> {
     /// Puts the frame that ends the link, if it has one. A node that stops lets the client move.

@@ -29,24 +29,23 @@
 
 mod admission;
 mod audit;
-mod batch;
-mod fence;
-mod input;
+pub(crate) mod batch;
+pub(crate) mod fence;
+pub(crate) mod input;
 mod leaving;
 mod order;
-mod outbox;
-mod proxied;
-mod reading;
+pub(crate) mod outbox;
+pub(crate) mod reading;
 mod replica;
 mod sender;
 mod sending;
 mod sharing;
 mod shortage;
-mod socket;
-mod stream;
+pub(crate) mod socket;
+pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
-mod waiting;
+pub(crate) mod waiting;
 
 use std::future::poll_fn;
 use std::io;
@@ -69,13 +68,14 @@ use crate::clients::crowd::replies_take_turns;
 use crate::command::{Peer, listening_check, next_message, permitted_message};
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::proxy;
+use crate::proxy::session::Attaching;
+#[cfg(feature = "testing")]
+pub use crate::proxy::session::read_token_and_item;
 use batch::{Batch, Next, Record};
 use fence::Fence;
 use input::{KEPT_REQUESTS_MAX, Received};
 use outbox::{Bound, Reply};
-use proxied::Attaching;
-#[cfg(feature = "testing")]
-pub use proxied::read_token_and_item;
 use sharing::Sharing;
 use socket::{Event, Interest, Mail, Socket};
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "the simulation implements it"))]
@@ -109,16 +109,16 @@ pub(crate) fn serve<S: ClientStream>(stream: S, client: Client, stop: Cancellati
         drop(listed);
 
         if let Some(attaching) = attaching {
-            Box::pin(proxied::serve(attaching, &stop)).await;
+            Box::pin(proxy::session::serve(attaching, &stop)).await;
         }
     }
 }
 
 /// A session that has yet to be run. It returns its connection if that turns out to be a proxy's.
-type Started<S> = BoxFuture<'static, Option<Box<Attaching<S>>>>;
+pub(crate) type Started<S> = BoxFuture<'static, Option<Box<Attaching<S>>>>;
 
 /// Runs a session until it ends.
-async fn run_session<S: ClientStream>(
+pub(crate) async fn run_session<S: ClientStream>(
     mut session: Started<S>,
     node: &Node,
     connection: &Connection,
@@ -132,7 +132,7 @@ async fn run_session<S: ClientStream>(
 
 /// How a connection ends.
 #[derive(Debug)]
-enum End {
+pub(crate) enum End {
     /// At once, without the waiting replies.
     Now,
     /// At once, because its replies exceed this limit.
@@ -154,7 +154,7 @@ impl From<io::Error> for End {
 }
 
 /// The task of one connection. An error of one of its methods says how the connection ends.
-struct Session<S> {
+pub(crate) struct Session<S> {
     client: Client,
     socket: Socket<S>,
     /// The reply to the writes of so many of the waiting batches: see [`fence`].
@@ -166,13 +166,13 @@ struct Session<S> {
 }
 
 impl<S: ClientStream> Session<S> {
-    fn new(socket: Socket<S>, mut client: Client) -> Self {
+    pub(crate) fn new(socket: Socket<S>, mut client: Client) -> Self {
         client.role_at_open = Some(client.node.replication.role_at_open());
         Session { client, socket, refusal: None, follows_writes: false, sharing: Sharing::default() }
     }
 
     /// An `async fn` that takes the session would have room for it twice.
-    fn start(mut self) -> Started<S> {
+    pub(crate) fn start(mut self) -> Started<S> {
         let sender = Arc::clone(&self.socket.sender);
         Box::pin(on_behalf_of(sender, async move {
             let end = self.serve().await?;

@@ -25,22 +25,22 @@ use kv_node_resp::{Frame, FrameExt, Protocol};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 
-use crate::access::protection::REFUSAL;
 use crate::clients::buffers::{Buffer, Share};
 use crate::clients::tickets::ParkingTicket;
 use crate::node::client::Client;
+use crate::users::protection::REFUSAL;
 
 /// The reply to a request.
-pub(super) struct Reply {
-    pub(super) frame: Frame,
+pub(crate) struct Reply {
+    pub(crate) frame: Frame,
     pub(super) protocol: Protocol,
     /// The number of the command that has run; `None` if the request was refused before, or queued.
-    pub(super) command: Option<u16>,
+    pub(crate) command: Option<u16>,
 }
 
 impl Reply {
     /// A frame that answers no request.
-    pub(super) fn unasked(frame: Frame, protocol: Protocol) -> Reply {
+    pub(crate) fn unasked(frame: Frame, protocol: Protocol) -> Reply {
         Reply { frame, protocol, command: None }
     }
 
@@ -71,7 +71,7 @@ const SLICES_COUNT_MAX: usize = 64;
 
 /// A limit on the bytes of replies that wait until a client reads them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bound {
+pub(crate) enum Bound {
     /// [`unread_bytes_max`](crate::node::NodeOptions::unread_bytes_max).
     Client,
     /// [`unread_bytes_total_max`](crate::node::NodeOptions::unread_bytes_total_max).
@@ -95,7 +95,7 @@ struct Piece {
 }
 
 /// Replies that have not been sent yet, and the connection to send them on.
-pub(super) struct Outbox<W> {
+pub(crate) struct Outbox<W> {
     output: W,
     pieces: VecDeque<Piece>,
     pieces_bytes: usize,
@@ -170,7 +170,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     }
 
     /// Makes room for replies that are about to be put, so that the buffer grows only once.
-    pub(super) fn reserve<'a>(&mut self, replies: impl Iterator<Item = &'a Reply>) {
+    pub(crate) fn reserve<'a>(&mut self, replies: impl Iterator<Item = &'a Reply>) {
         if self.is_empty() {
             let likely_bytes = replies.map(|reply| value_bytes(&reply.frame) + FRAME_OVERHEAD_BYTES);
             self.tail.reserve(likely_bytes.filter(|bytes| *bytes < SHARED_BYTES_MIN).sum::<usize>().min(PIECE_BYTES));
@@ -178,7 +178,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     }
 
     /// Takes replies. Sends as much as the socket accepts at once, and keeps the rest.
-    pub(super) fn put(&mut self, replies: impl IntoIterator<Item = Reply>) -> io::Result<()> {
+    pub(crate) fn put(&mut self, replies: impl IntoIterator<Item = Reply>) -> io::Result<()> {
         self.send_at = self.bytes() + SEND_BYTES_MIN;
         replies.into_iter().try_for_each(|reply| self.encode(reply.frame, reply.protocol))?;
         self.write_ready()?;
@@ -188,7 +188,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     /// The same behind a head that says how long the replies are. `set_length` gets the bytes from
     /// the start of the head on.
-    pub(super) fn put_behind(
+    pub(crate) fn put_behind(
         &mut self,
         encode_head: impl FnOnce(&mut BytesMut),
         replies: impl IntoIterator<Item = Reply>,
@@ -416,9 +416,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::backend::testing::TestBackend;
     use crate::command::tests::node;
-    use crate::options::NodeOptions;
+    use crate::node::options::NodeOptions;
+    use crate::replication::backend::testing::TestBackend;
 
     #[tokio::test]
     async fn only_a_small_buffer_is_kept_for_the_next_replies() {

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 /// Appends at most `bytes_max` and `STACK_BYTES` bytes to `buffer`, and returns their number. An
 /// empty buffer gives up its memory, even if nothing has arrived.
-pub(super) fn poll_append<const STACK_BYTES: usize>(
+pub(crate) fn poll_append<const STACK_BYTES: usize>(
     input: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
     bytes_max: usize,
@@ -33,7 +33,7 @@ pub(super) fn poll_append<const STACK_BYTES: usize>(
 }
 
 /// The requests that were taken from the buffer keep its memory for as long as they need it.
-pub(super) fn release_if_empty(buffer: &mut BytesMut) {
+pub(crate) fn release_if_empty(buffer: &mut BytesMut) {
     if buffer.is_empty() {
         *buffer = BytesMut::new();
     }

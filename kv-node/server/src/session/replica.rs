@@ -29,17 +29,17 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tracing::{info, warn};
 
 use super::input::Inbox;
-use crate::access::login::Login;
 use crate::command;
+use crate::command::spec::CommandError;
 use crate::export::large::Large;
 use crate::export::pieces::Pieces;
 use crate::export::translator::{TranslationError, Translator};
 use crate::export::{Attached, BACKLOG_BYTES_MAX, Handshake, REPLICAS_COUNT_MAX, probes};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::split_address;
+use crate::node::options::split_address;
 use crate::replication::errors;
-use crate::spec::CommandError;
+use crate::users::login::Login;
 
 /// A replica that reads nothing or acknowledges nothing for this time is dropped, as in Redis.
 /// Only its first acknowledgement has no limit, because loading the file may take any time.

@@ -27,9 +27,9 @@ use super::input::{Inbox, READ_BUFFER_BYTES, Received};
 use super::socket::Socket;
 use super::stream::{ClientStream, Observed};
 use super::{PIPELINE_PAUSE, PIPELINE_TIME_MAX};
-use crate::clients::attachment::Departure;
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::proxy::attachment::Departure;
 use crate::replication::stalls::{STALL_TIME_MIN, Stalls};
 
 /// Requests that an idle session reads this long after a stall count as sent after it. A node that

@@ -30,7 +30,7 @@ use kv_repl::unstable::{Announcement, Intake, intake_of};
 use super::Session;
 use super::input::Received;
 use super::stream::ClientStream;
-use crate::spec::{Group, OwnedRequest};
+use crate::command::spec::{Group, OwnedRequest};
 
 /// A connection no longer counts as shared after so many batches of writes with no input behind
 /// them.

@@ -1,4 +1,4 @@
-//! Holds a batch back while the node has no [room](crate::clients::headroom) for its writes.
+//! Holds a batch back while the node has no [room](crate::memory::headroom) for its writes.
 //!
 //! It waits before its requests are handled, because that copies them. Only the requests that may
 //! add data are refused in the end, so a client can always read and delete.
@@ -11,7 +11,7 @@ use super::Session;
 use super::input::Received;
 use super::socket::{Event, Interest, Mail};
 use super::stream::ClientStream;
-use crate::spec::{Handling, OwnedRequest, Spec};
+use crate::command::spec::{Handling, OwnedRequest, Spec};
 
 impl<S: ClientStream> Session<S> {
     /// The size of the requests that need room before this batch runs, if there are any.

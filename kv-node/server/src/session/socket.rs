@@ -14,12 +14,12 @@ use tokio::time::{sleep, timeout};
 
 use super::input::{Inbox, Received};
 use super::outbox::{Outbox, Reply};
-use super::proxied::{Following, Frames, Proxied};
 use super::reading::poll_discard;
 use super::sender::Sender;
 use super::stream::{ClientStream, Half};
 use crate::clients::connections::Connection;
 use crate::node::client::Client;
+use crate::proxy::session::{Following, Frames, Proxied};
 
 /// While the replies of all clients together are above their limit, a client that neither reads nor
 /// sends for this time is disconnected, so that a few hanging clients do not block all others.
@@ -28,7 +28,7 @@ const STANDSTILL_TIME_MAX: Duration = Duration::from_secs(10);
 /// connection.
 const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 
-pub(super) struct Socket<S> {
+pub(crate) struct Socket<S> {
     pub(super) connection: Arc<Connection>,
     pub(super) inbox: Inbox<Half<S>>,
     pub(super) outbox: Outbox<Half<S>>,
@@ -96,7 +96,7 @@ impl Source {
 }
 
 impl<S: ClientStream> Socket<S> {
-    pub(super) fn new(stream: Half<S>, client: &Client, proxied: Option<Box<Proxied>>) -> Self {
+    pub(crate) fn new(stream: Half<S>, client: &Client, proxied: Option<Box<Proxied>>) -> Self {
         let (input, output, observed) = stream.split();
         Socket {
             connection: Arc::clone(&client.connection),
@@ -293,10 +293,10 @@ mod tests {
     use tokio::io::AsyncWriteExt;
 
     use super::*;
-    use crate::backend::testing::TestBackend;
     use crate::clients::mailbox::Letter;
     use crate::command::tests::node;
-    use crate::options::NodeOptions;
+    use crate::node::options::NodeOptions;
+    use crate::replication::backend::testing::TestBackend;
 
     #[tokio::test]
     async fn sources_that_are_always_ready_take_turns() {

@@ -11,8 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::either::Either;
 
-use crate::auth::client_tls::Encrypted;
 use crate::system::has_peer_closed;
+use crate::users::tls::client_tls::Encrypted;
 
 /// The connection to a client.
 #[cfg_attr(not(feature = "testing"), expect(unreachable_pub, reason = "the simulation implements it"))]
@@ -57,7 +57,7 @@ impl ClientStream for tokio::io::DuplexStream {
 }
 
 /// A handle of a stream, which its owner uses for one direction.
-pub(super) struct Half<S>(Arc<Mutex<S>>);
+pub(crate) struct Half<S>(Arc<Mutex<S>>);
 
 /// A stream that any thread can look at, without keeping it open.
 pub(super) type Observed = Weak<Mutex<dyn ClientStream>>;

@@ -19,11 +19,11 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::input::READ_BUFFER_BYTES;
-use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::command::tests::{node, pause_clock};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::{About, NodeOptions};
+use crate::node::options::{About, NodeOptions};
+use crate::replication::backend::testing::{PATIENCE, TestBackend};
 
 /// Size of the connection's buffer in each direction.
 const SOCKET_BYTES: usize = 1024;

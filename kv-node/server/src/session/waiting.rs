@@ -6,11 +6,11 @@ use futures::future::BoxFuture;
 use kv_node_resp::Frame;
 
 use super::order;
-use crate::access::protection::Admission;
 use crate::command;
+use crate::command::spec::{CommandError, Flags, Request};
 use crate::node::client::Client;
 use crate::replication::errors;
-use crate::spec::{CommandError, Flags, Request};
+use crate::users::protection::Admission;
 
 /// Waits for a reply, if the user may still have it.
 pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: BoxFuture<'static, Frame>) -> Frame {
@@ -30,7 +30,7 @@ pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: Box
 }
 
 /// Whether a request waits for an element of a key.
-pub(super) fn is_pop(request: Request<'_>) -> bool {
+pub(crate) fn is_pop(request: Request<'_>) -> bool {
     request.command.is_some_and(|command| command.flags.contains(Flags::BLOCKING) && !command.keys.is_none())
 }
 

@@ -5,8 +5,8 @@ use super::common;
 use super::host::{Host, starting, unconfirmed};
 use super::membership::{admission, answer_greeting, gossip, seats};
 use super::moves::target;
-use crate::ownership::{Card, Ownership, Stage};
 use crate::planted::{self, Mistake};
+use crate::shards::ownership::{Card, Ownership, Stage};
 
 pub(super) async fn answer(host: &dyn Host, caller: &Card, request: Message<Request>) -> Reply {
     match request.head {

@@ -47,9 +47,9 @@ use super::map::Shard;
 use super::recent::{self, Recent};
 use super::reports::Noted;
 use super::{directory, stored_members};
-use crate::clients::shard_positions::ShardPosition;
-use crate::ownership::{Card, Ownership, Stage};
+use crate::proxy::attachment::shard_positions::ShardPosition;
 use crate::pubsub::other_shards::Progress;
+use crate::shards::ownership::{Card, Ownership, Stage};
 
 const REPORT: u8 = 0;
 const MESSAGES: u8 = 1;

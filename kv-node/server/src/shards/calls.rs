@@ -12,9 +12,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::access::kill::KillReport;
-use crate::ownership::{Card, Claims, Incoming, Ownership, Roster, Seat, as_text};
-use crate::replication::given_options::Given;
+use crate::node::startup::given_options::Given;
+use crate::shards::ownership::{Card, Claims, Incoming, Ownership, Roster, Seat, as_text};
+use crate::users::kill::KillReport;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::clients::connections::{Connection, Connections};
-use crate::options::split_address;
+use crate::node::options::split_address;
 
 /// A full list drops the entry that was seen longest ago.
 const ENTRIES_COUNT_MAX: usize = 1000;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kv_store::{ReadView, Space};
 
 use super::common::items::writing_ops;
-use crate::ownership::Ownership;
+use crate::shards::ownership::Ownership;
 
 pub(super) const PREFIX: &str = "shard:";
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::moves::progress::Progress;
 use crate::clients::counts::Clients;
-use crate::ownership::as_text;
+use crate::shards::ownership::as_text;
 
 /// One shard, as one of its nodes has last sampled it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

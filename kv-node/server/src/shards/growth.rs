@@ -31,11 +31,11 @@ use super::host::{CALL_TIME_MAX, Host, starting};
 use super::membership::NO_ID;
 use super::membership::seats::check_member;
 use super::moves::source::parked;
-use crate::access::Access;
-use crate::access::rules::Rules;
-use crate::calls;
-use crate::ownership::Ownership;
+use crate::node::calls;
 use crate::replication::Replication;
+use crate::shards::ownership::Ownership;
+use crate::users::Access;
+use crate::users::rules::Rules;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(super) const NOT_ENABLED: &str = "start it without --shard, and run kv-node shard enable to make it a shard";

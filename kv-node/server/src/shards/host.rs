@@ -22,9 +22,9 @@ use super::membership::admission::Admissions;
 use super::membership::check_in::Gate;
 use super::membership::joining::Search;
 use super::membership::strangers::Strangers;
-use crate::options::ShardOptions;
-use crate::ownership::{Card, Ownership, OwnershipCache, Roster, Stage};
+use crate::node::options::ShardOptions;
 use crate::planted::{self, Mistake};
+use crate::shards::ownership::{Card, Ownership, OwnershipCache, Roster, Stage};
 
 /// How long a call may take that has no work to do.
 pub(crate) const CALL_TIME_MAX: Duration = Duration::from_secs(2);

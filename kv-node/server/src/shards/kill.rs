@@ -1,4 +1,4 @@
-//! [`CLIENT KILL USER`](crate::access::kill) on the other shards.
+//! [`CLIENT KILL USER`](crate::users::kill) on the other shards.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -7,7 +7,7 @@ use super::Shards;
 use super::calls::{Answer, Failure, Message, Reply, Request};
 use super::common::others_in;
 use super::host::{CALL_TIME_MAX, starting};
-use crate::access::kill::{self, KillReport};
+use crate::users::kill::{self, KillReport};
 
 impl Shards {
     pub(crate) async fn kill_on_other_shards(&self, options: &[Bytes]) -> KillReport {

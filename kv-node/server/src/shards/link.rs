@@ -24,9 +24,9 @@ use super::Shards;
 use super::answer::{answer, check_caller};
 use super::calls::{Answer, Failure, Greeting, Message, Reply, Request};
 use super::host::{CALL_TIME_MAX, Changes, Host, Memory, Route, starting};
-use crate::auth::users::Users;
-use crate::options::ShardOptions;
-use crate::ownership::Card;
+use crate::node::options::ShardOptions;
+use crate::shards::ownership::Card;
+use crate::users::acl::Users;
 
 /// Most memory of the changes that a move has not looked at yet.
 const CHANGES_BYTES_MAX: usize = 256 << 20;

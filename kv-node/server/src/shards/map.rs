@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Shards;
 use super::figures::Figures;
-use crate::options::split_address;
-use crate::ownership::{Ownership, Released, as_text};
+use crate::node::options::split_address;
 use crate::replication::peers::is_reachable;
+use crate::shards::ownership::{Ownership, Released, as_text};
 
 /// One shard, as one of its nodes sees it. An unsharded cluster is one shard with all slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,9 +1,9 @@
 //! Shards: several Raft clusters that divide the slots of Redis Cluster among them.
 //!
-//! A shard's slots are a [rule](crate::ownership) of its replicated state, and change only by
-//! [`moves`], or when [`membership`] finds that another shard has them. So a request takes effect
-//! only where its slot is owned. Where a node sends clients for other slots comes over the [`bus`],
-//! and may be stale: that costs a client a redirect, never a write.
+//! A shard's slots are a [rule](crate::shards::ownership) of its replicated state, and change only
+//! by [`moves`], or when [`membership`] finds that another shard has them. So a request takes
+//! effect only where its slot is owned. Where a node sends clients for other slots comes over the
+//! [`bus`], and may be stale: that costs a client a redirect, never a write.
 
 mod answer;
 pub(crate) mod bus;
@@ -21,6 +21,7 @@ pub(crate) mod map;
 pub(crate) mod membership;
 pub(crate) mod moves;
 mod options;
+pub(crate) mod ownership;
 mod recent;
 mod reports;
 pub(crate) mod search;
@@ -45,14 +46,14 @@ use self::link::{Dial, Idle};
 use self::map::Owner;
 use self::reports::Reports;
 use self::steward::Steward;
-use crate::access::Access;
-use crate::access::rules::Rules;
 use crate::clients::threads::cpus_count;
-use crate::indexes::Indexes;
-use crate::options::ShardOptions;
-use crate::ownership::SlotState;
+use crate::command::search::indexes::Indexes;
+use crate::node::options::ShardOptions;
 use crate::pubsub::PubSub;
 use crate::replication::Replication;
+use crate::shards::ownership::SlotState;
+use crate::users::Access;
+use crate::users::rules::Rules;
 
 /// How long a request waits for a hand-over. Only a shard without a quorum makes it that long.
 const PAUSE_MAX: Duration = Duration::from_secs(5);

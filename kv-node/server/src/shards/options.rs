@@ -1,4 +1,4 @@
-//! Collects the [options](crate::replication::given_options) of the members of all shards.
+//! Collects the [options](crate::node::startup::given_options) of the members of all shards.
 
 use futures::future::join_all;
 
@@ -6,7 +6,7 @@ use super::Shards;
 use super::calls::{Answer, Failure, Reply, Request};
 use super::common::others_in;
 use super::host::CALL_TIME_MAX;
-use crate::replication::given_options::Given;
+use crate::node::startup::given_options::Given;
 
 impl Shards {
     /// `None` unless this is the lowest shard, and every member has answered.

@@ -19,7 +19,7 @@ use super::host::{CALL_TIME_MAX, Host};
 use super::membership::{check_in, confirm, gossip, joining, rivals};
 use super::moves::progress::Progress;
 use super::moves::{claim, orders, source, target};
-use crate::ownership::{Ownership, Phase, Stage};
+use crate::shards::ownership::{Ownership, Phase, Stage};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// For each shard, a confirmation waits this long before it is tried again.

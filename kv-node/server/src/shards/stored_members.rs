@@ -20,7 +20,7 @@ use super::Shards;
 use super::common::items::writing_ops;
 use super::host::Host;
 use super::map::{Member, Shard};
-use crate::ownership::{Ownership, Stage};
+use crate::shards::ownership::{Ownership, Stage};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 

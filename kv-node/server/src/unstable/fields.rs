@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use kv_node_archive::{Archive, Turns};
 
-use crate::access::Access;
-use crate::auth::client_tls::ClientTls;
-use crate::auth::passwords::Passwords;
-use crate::auth::peers::PeerSecurity;
 use crate::monitor::slow::Slow;
 use crate::node::Node;
-use crate::options::{About, Configured, MessageLimit, NodeOptions, ShardOptions};
-use crate::process::Process;
+use crate::node::options::{About, Configured, MessageLimit, NodeOptions, ShardOptions};
+use crate::node::process::Process;
 use crate::replication::Replication;
 use crate::shards::Shards;
 use crate::shards::map::Shard;
+use crate::users::Access;
+use crate::users::passwords::Passwords;
+use crate::users::tls::client_tls::ClientTls;
+use crate::users::tls::peers::PeerSecurity;
 
 pub trait NodeExt {
     fn about(&self) -> &About;

@@ -20,32 +20,32 @@ pub fn run_port(listener: Listener, port: Port, node: Arc<Node>, stop: Cancellat
 }
 
 pub mod access {
-    pub use crate::access::Access;
+    pub use crate::users::Access;
 
     pub mod protection {
-        pub use crate::access::protection::{Admission, BOOTSTRAP_MARK, OpenTo, SETTING, is_loopback};
+        pub use crate::users::protection::{Admission, BOOTSTRAP_MARK, OpenTo, SETTING, is_loopback};
     }
 
     pub mod reset {
-        pub use crate::access::reset::{FILE, Request, serve};
+        pub use crate::users::reset::{FILE, Request, serve};
     }
 }
 
 pub mod auth {
     pub mod client_tls {
-        pub use crate::auth::client_tls::ClientTls;
+        pub use crate::users::tls::client_tls::ClientTls;
     }
 
     pub mod passwords {
-        pub use crate::auth::passwords::{PasswordError, PasswordFile, Passwords};
+        pub use crate::users::passwords::{PasswordError, PasswordFile, Passwords};
     }
 
     pub mod peers {
-        pub use crate::auth::peers::{PeerProtection, PeerSecurity};
+        pub use crate::users::tls::peers::{PeerProtection, PeerSecurity};
     }
 
     pub mod users {
-        pub use crate::auth::users::{
+        pub use crate::users::acl::{
             DEFAULT_USER, RuleError, SETTING, User, Users, has_command, has_spaces, hash_of, merge_selectors,
             restricts_databases,
         };
@@ -53,15 +53,15 @@ pub mod auth {
 }
 
 pub mod backend {
-    pub use crate::backend::wall_clock_ms;
+    pub use crate::replication::backend::wall_clock_ms;
 
     pub mod server {
-        pub use crate::backend::server::ServerBackend;
+        pub use crate::replication::backend::server::ServerBackend;
     }
 
     #[cfg(feature = "testing")]
     pub mod testing {
-        pub use crate::backend::testing::TestBackend;
+        pub use crate::replication::backend::testing::TestBackend;
     }
 }
 
@@ -79,7 +79,7 @@ pub mod clients {
     }
 
     pub mod uncertainty {
-        pub use crate::clients::uncertainty::Uncertainty;
+        pub use crate::proxy::attachment::uncertainty::Uncertainty;
     }
 }
 
@@ -92,7 +92,7 @@ pub mod export {
 }
 
 pub mod http {
-    pub use crate::http::run;
+    pub use crate::monitor::http::run;
 }
 
 pub mod monitor {
@@ -111,7 +111,7 @@ pub mod monitor {
 
 pub mod node {
     pub mod bootstrap {
-        pub use crate::node::bootstrap::{FirstSettings, RESTORED, begin, complete, mark_if_new, start_alone};
+        pub use crate::node::startup::bootstrap::{FirstSettings, RESTORED, begin, complete, mark_if_new, start_alone};
     }
 
     pub mod client {
@@ -119,20 +119,22 @@ pub mod node {
     }
 
     pub mod edited_options {
-        pub use crate::node::edited_options::follow;
+        pub use crate::node::startup::edited_options::follow;
     }
 
     pub mod memory {
-        pub use crate::node::memory::{Watch, is_short, watch};
+        pub use crate::memory::shortage::{Watch, is_short, watch};
     }
 }
 
 pub mod options {
-    pub use crate::options::{Configured, MessageLimit, SHARDS_COUNT_MAX, ShardOptions, join_address, split_address};
+    pub use crate::node::options::{
+        Configured, MessageLimit, SHARDS_COUNT_MAX, ShardOptions, join_address, split_address,
+    };
 }
 
 pub mod ownership {
-    pub use crate::ownership::{CONTESTED, Claims, Outgoing, Ownership, Phase, Roster, Seat, Stage, as_text};
+    pub use crate::shards::ownership::{CONTESTED, Claims, Outgoing, Ownership, Phase, Roster, Seat, Stage, as_text};
 }
 
 pub mod planted {
@@ -149,15 +151,15 @@ pub mod pubsub {
 
 pub mod replication {
     pub mod empty_start {
-        pub use crate::replication::empty_start::{Policy, Stage, has_found_none, store_finding};
+        pub use crate::node::startup::empty_start::{Policy, Stage, has_found_none, store_finding};
     }
 
     pub mod given_options {
-        pub use crate::replication::given_options::{ClusterOption, Values};
+        pub use crate::node::startup::given_options::{ClusterOption, Values};
     }
 
     pub mod rollback {
-        pub use crate::replication::rollback::{Guard, is_undecided, store_finding};
+        pub use crate::node::startup::rollback::{Guard, is_undecided, store_finding};
     }
 
     pub mod settings {
@@ -201,35 +203,37 @@ pub mod simulated {
 }
 
 pub mod spec {
-    pub use crate::spec::Group;
+    pub use crate::command::spec::Group;
 }
 
 pub mod status {
-    pub use crate::status::{NodeStatus, PeerAddress};
+    pub use crate::monitor::status::{NodeStatus, PeerAddress};
 
     pub mod conditions {
-        pub use crate::status::conditions::{CLOCK_DIFFERENCE_MS_MAX, Condition, cluster_time_text, unarchived_text};
+        pub use crate::monitor::status::conditions::{
+            CLOCK_DIFFERENCE_MS_MAX, Condition, cluster_time_text, unarchived_text,
+        };
     }
 
     pub mod history {
-        pub use crate::status::history::record;
+        pub use crate::monitor::status::history::record;
     }
 
     pub mod import {
-        pub use crate::status::import::ImportStatus;
+        pub use crate::monitor::status::import::ImportStatus;
     }
 
     pub mod memory {
-        pub use crate::status::memory::MemoryStatus;
+        pub use crate::monitor::status::memory::MemoryStatus;
     }
 
     pub mod setup {
-        pub use crate::clients::proxies::SeenProxy;
-        pub use crate::status::setup::{Protections, Setup, Storage};
+        pub use crate::monitor::status::setup::{Protections, Setup, Storage};
+        pub use crate::proxy::registry::SeenProxy;
     }
 
     pub mod shard {
-        pub use crate::status::shard::ShardStatus;
+        pub use crate::monitor::status::shard::ShardStatus;
     }
 }
 
@@ -239,6 +243,6 @@ pub mod system {
 
 #[cfg(feature = "testing")]
 pub mod testing {
-    pub use crate::executor::AROUND_JOB;
+    pub use crate::jobs::executor::AROUND_JOB;
     pub use crate::session::read_token_and_item;
 }

@@ -13,12 +13,12 @@ use crate::blocking::waiters::Wanted;
 use crate::clients::tickets::ParkingTicket;
 use crate::command::Action;
 use crate::command::blocked::{Blocked, copies, deadline};
+use crate::command::spec::flags::{REMOVE_FAST, WRITE};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Flags};
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::replication::errors::WAIT_CUT_SHORT;
-use crate::spec::flags::{REMOVE_FAST, WRITE};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags};
 
 const BLOCKING: Flags = Flags::WRITE.union(Flags::BLOCKING);
 const TIMEOUT: Argument = Argument::double("timeout");

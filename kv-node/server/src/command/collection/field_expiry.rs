@@ -10,13 +10,13 @@ use super::{KEY, PER_ELEMENT, at_least, reply_to_pop, slices};
 use crate::command::args::Arguments;
 use crate::command::blocked::copies;
 use crate::command::generic::expiry::TIMES;
+use crate::command::spec::flags::{READ_FAST, REMOVE_FAST, WRITE_FAST};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, quote};
 use crate::command::table::Command;
 use crate::command::{Action, Read};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ_FAST, REMOVE_FAST, WRITE_FAST};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, quote};
 
 /// The latest expiry time that Redis accepts for a field.
 const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;

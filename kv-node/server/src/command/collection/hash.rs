@@ -8,14 +8,14 @@ use kv_store::{Kind, Outcome};
 use super::random::{self, Sample};
 use super::{COUNT, KEY, LINEAR, PER_ELEMENT, PER_RANGE, RANDOM, UNORDERED, bulk, cost_of, read, scan, slices};
 use crate::command::read::TOO_MANY_ELEMENTS;
+use crate::command::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE_FAST};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Group};
 use crate::command::string::numbers::{OUT_OF_RANGE, decimal};
 use crate::command::table::Command;
 use crate::command::{Action, CountedView, integer};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE_FAST};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Group};
 
 pub(super) const HASH: Command = Command { group: Group::Hash, ..super::COLLECTION };
 

@@ -12,13 +12,13 @@ use super::{
     bulk, cost_of_up_to, count, encoded_array, end, read, reply_to_pop, signed_count, slices, span,
 };
 use crate::command::args::Arguments;
+use crate::command::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE, WRITE_FAST};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE, WRITE_FAST};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
 
 pub(super) const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 

@@ -24,9 +24,9 @@ use super::blocked::copies;
 use super::table::Command;
 use super::{Action, CountedView, Read, integer};
 use crate::command::read::Cost;
+use crate::command::spec::keys::Keys;
+use crate::command::spec::{Argument, CommandError, Group};
 use crate::replication::errors::reply_to_write;
-use crate::spec::keys::Keys;
-use crate::spec::{Argument, CommandError, Group};
 
 const COLLECTION: Command = Command { keys: Keys::ONE, complexity: "O(log n)", ..Command::DEFAULT };
 const LIST: Command = Command { group: Group::List, ..COLLECTION };

@@ -7,8 +7,8 @@ use kv_store::unstable::random_ranks;
 use super::{cost_of_up_to, signed_count};
 use crate::command::args::Arguments;
 use crate::command::read::{Cost, TOO_MANY_ELEMENTS};
+use crate::command::spec::CommandError;
 use crate::node::client::Client;
-use crate::spec::CommandError;
 
 pub(super) const DIFFERS: &str = "With a negative count, the reply is limited to `--max-request-memory`.";
 

@@ -10,8 +10,8 @@ use super::{bulk, read, short_cursor};
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::generic::scan::{COUNT_DEFAULT, parse_count, parse_cursor};
+use crate::command::spec::{Argument, CommandError};
 use crate::node::client::Client;
-use crate::spec::{Argument, CommandError};
 
 pub(super) const CURSOR: Argument = Argument::integer("cursor");
 pub(super) const MATCH: Argument = Argument::pattern("pattern").after("MATCH").optional();

@@ -11,14 +11,14 @@ use super::{
     SET, UNORDERED, at_least, bulk, cost_of, count, read, read_many, reply_to_pop, scan, slices,
 };
 use crate::command::args::Arguments;
+use crate::command::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE, WRITE_FAST};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::string::one_if_done;
 use crate::command::table::Command;
 use crate::command::{Action, CountedView};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE, WRITE_FAST};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
 
 /// Redis returns up to so many integers in ascending order, and programs rely on that.
 const SORTED_COUNT_MAX: usize = 512;

@@ -10,12 +10,12 @@ use super::{
     DESTINATION, KEY, KEYS_COUNT, LIMIT, PER_SOURCE, SORTED_SET, WITH_SCORES, cost_of, parse_score, read_many, scored,
 };
 use crate::command::args::{Arguments, Keyword};
+use crate::command::spec::flags::{READ, WRITE};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, WRITE};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
 
 const WEIGHTS: Argument = Argument::double("weight").after("WEIGHTS").optional_multiple();
 const AGGREGATES: &[Argument] = &[

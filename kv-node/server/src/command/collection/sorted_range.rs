@@ -9,13 +9,13 @@ use kv_store::values::sorted_set::{Score, Selection, SortedRange, SortedSetOp, S
 use super::{KEY, PER_ELEMENT, PER_RANGE, SORTED_SET, START, STOP, WITH_SCORES, cost_of_some, read, scored, span};
 use crate::command::args::Arguments;
 use crate::command::read::Cost;
+use crate::command::spec::flags::{READ, READ_FAST, REMOVE, WRITE};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, READ_FAST, REMOVE, WRITE};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
 
 const MIN: Argument = Argument::string("min");
 const MAX: Argument = Argument::string("max");

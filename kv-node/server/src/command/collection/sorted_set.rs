@@ -14,12 +14,12 @@ use super::{
 };
 use crate::command::Action;
 use crate::command::args::Arguments;
+use crate::command::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
 
 pub(super) const ENDS: [&str; 2] = ["MIN", "MAX"];
 pub(super) const WHERE: Argument =

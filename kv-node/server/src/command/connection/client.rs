@@ -15,11 +15,11 @@ use crate::clients::filter::{FILTERS, Filter, id_of};
 use crate::clients::list::{connection_line, lines_of_other_nodes};
 use crate::clients::pause::Paused;
 use crate::command::args::Keyword;
+use crate::command::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, keys, quote};
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
 use crate::node::client::{Client, Replies};
-use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, keys, quote};
 
 const CLIENT: Command = Command {
     handling: Handling::NOT_IN_SCRIPTS.union(Handling::NOT_PAUSED),

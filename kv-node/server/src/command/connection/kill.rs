@@ -7,12 +7,12 @@ use futures::future::OptionFuture;
 use kv_node_resp::Frame;
 
 use super::client::{can_see, sees_other_nodes};
-use crate::access::kill::KillReport;
 use crate::clients::filter::Filter;
 use crate::command::Action;
 use crate::command::action::SessionAction;
+use crate::command::spec::CommandError;
 use crate::node::client::Client;
-use crate::spec::CommandError;
+use crate::users::kill::KillReport;
 
 const IN_TRANSACTION: &str = "a transaction cannot reach the other nodes: send CLIENT KILL USER by itself";
 const NO_MEMBERS: &str = "this node is still starting, and does not know the other nodes: use another one";

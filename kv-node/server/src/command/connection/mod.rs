@@ -12,16 +12,16 @@ use super::Action;
 use super::connection::client::set_name;
 use super::generic::keyspace::database;
 use super::table::Command;
-use crate::auth::users::DEFAULT_USER;
 use crate::command::action::SessionAction;
 use crate::command::args::Arguments;
+use crate::command::spec::flags::ANY_TIME_FAST;
+use crate::command::spec::keys::Reach;
+use crate::command::spec::secrets::{follows, is_word};
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 use crate::node::client::{Client, Replies};
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::replication::staleness::Staleness;
-use crate::spec::flags::ANY_TIME_FAST;
-use crate::spec::keys::Reach;
-use crate::spec::secrets::{follows, is_word};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
+use crate::users::acl::DEFAULT_USER;
 use crate::{REDIS_VERSION, SERVER_NAME};
 
 const CONNECTION: Command = Command { group: Group::Connection, flags: ANY_TIME_FAST, ..Command::DEFAULT };
@@ -120,7 +120,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn ping(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let is_health_check = !client.in_transaction_or_script && !client.connection.is_sentinel();
-    if let Some(refusal) = crate::status::health::ping_refusal(&client.node).filter(|_| is_health_check) {
+    if let Some(refusal) = crate::monitor::status::health::ping_refusal(&client.node).filter(|_| is_health_check) {
         return Ok(Action::Reply(Frame::Refused(refusal)));
     }
     let is_subscriber = !client.subscriptions.is_empty() && client.protocol == Protocol::Resp2;

@@ -10,9 +10,9 @@ use super::client::{can_see, is_on};
 use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::blocked::copies;
+use crate::command::spec::{Argument, CommandError, Flags, Group, Request, Spec};
 use crate::node::client::Client;
 use crate::pubsub::tracking::{Cache, Mode, Tracking};
-use crate::spec::{Argument, CommandError, Flags, Group, Request, Spec};
 
 /// Most prefixes of a connection. Each is compared with each key that changes.
 const PREFIXES_COUNT_MAX: usize = 1000;

@@ -1,7 +1,7 @@
 //! `FUNCTION`, `FCALL` and `FCALL_RO`.
 //!
-//! Libraries are [stored](stored) in the replicated state. The [executor](crate::executor) loads
-//! them and calls their functions, as it runs scripts.
+//! Libraries are [stored](stored) in the replicated state. The [executor](crate::jobs::executor)
+//! loads them and calls their functions, as it runs scripts.
 
 mod payload;
 mod stored;
@@ -22,11 +22,11 @@ use super::read::LONG;
 use super::table::{Command, help, misused_subcommand};
 use super::{Action, Read};
 use crate::command::action::Derived;
+use crate::command::spec::flags::{ANY_TIME, WRITE};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 use crate::jobs::Work;
 use crate::node::client::Client;
-use crate::spec::flags::{ANY_TIME, WRITE};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 
 pub(crate) use self::stored::Libraries;
 

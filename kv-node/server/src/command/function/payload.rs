@@ -9,7 +9,7 @@ use kv_node_rdb::read::Payload;
 use kv_node_rdb::write::libraries_payload;
 use kv_store::limits::VALUE_BYTES_MAX;
 
-use crate::spec::CommandError;
+use crate::command::spec::CommandError;
 
 pub(super) fn encode<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     libraries_payload(sources).expect("a vector takes all bytes")

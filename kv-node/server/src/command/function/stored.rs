@@ -14,7 +14,7 @@ use kv_node_lua::{Declaration, Library};
 use kv_store::{Op, PutManyCondition, ReadView, Space};
 
 use crate::command::Action;
-use crate::spec::CommandError;
+use crate::command::spec::CommandError;
 
 const LIBRARY_PREFIX: &[u8] = b"function:";
 const LIBRARIES_END: &[u8] = b"function;";

@@ -7,13 +7,13 @@ use kv_store::StoredValueRef;
 
 use crate::command::collection::cost_of;
 use crate::command::read::Read;
+use crate::command::spec::flags::READ;
+use crate::command::spec::keys::Keys;
+use crate::command::spec::{CommandError, Handling};
 use crate::command::stream::idempotency::require_as;
 use crate::command::string::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, REDIS_VALUE_BYTES_MAX};
-use crate::spec::flags::READ;
-use crate::spec::keys::Keys;
-use crate::spec::{CommandError, Handling};
 
 pub(crate) const COMMANDS: &[Command] = &[
     DUMP,

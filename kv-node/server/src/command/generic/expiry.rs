@@ -8,13 +8,13 @@ use kv_node_resp::Frame;
 use kv_store::{Expiry, ExpiryCondition, Op, Outcome, ReadView, StoredValueRef};
 
 use crate::command::args::Arguments;
+use crate::command::spec::flags::{READ_FAST, REMOVE_FAST};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 use crate::command::string::{KEY, one_if_done};
 use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
-use crate::spec::flags::{READ_FAST, REMOVE_FAST};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 
 /// Longest relative time, so that its end, in milliseconds since 1970, fits into an `i64` for the
 /// next thousand years.

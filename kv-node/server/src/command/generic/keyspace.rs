@@ -12,15 +12,15 @@ use kv_store::{Op, Outcome, ReadView, Space};
 use super::scan;
 use crate::command::args::Arguments;
 use crate::command::read::LONG;
+use crate::command::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE};
+use crate::command::spec::keys::{self, Keys, Reach};
+use crate::command::spec::{Argument, Category, CommandError, Group, Handling};
 use crate::command::string::{KEY, one_if_done};
 use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
-use crate::ownership::Ownership;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE};
-use crate::spec::keys::{self, Keys, Reach};
-use crate::spec::{Argument, Category, CommandError, Group, Handling};
+use crate::shards::ownership::Ownership;
 
 const KEYSPACE: Command = Command { complexity: "O(log n)", ..Command::DEFAULT };
 const SERVER: Command = Command { group: Group::Server, ..Command::DEFAULT };
@@ -359,11 +359,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::access::rules::Rules;
-    use crate::backend::testing::TestBackend;
     use crate::command::tests::node;
-    use crate::options::NodeOptions;
-    use crate::ownership::{Incoming, Outgoing, Phase};
+    use crate::node::options::NodeOptions;
+    use crate::replication::backend::testing::TestBackend;
+    use crate::shards::ownership::{Incoming, Outgoing, Phase};
+    use crate::users::rules::Rules;
 
     /// A quick read runs while no entry is applied, so it must not pass over a million keys.
     #[test]

@@ -21,19 +21,19 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::dump::serialize;
-use crate::access::rules::Rules;
 use crate::clients::watched::unchanged;
 use crate::command::args::Arguments;
 use crate::command::slots;
+use crate::command::spec::flags::REMOVE;
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::secrets::{follows, is_word};
+use crate::command::spec::{Argument, Category, CommandError, Resuming, quote};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::REMOVE;
-use crate::spec::keys::{self, Keys};
-use crate::spec::secrets::{follows, is_word};
-use crate::spec::{Argument, Category, CommandError, Resuming, quote};
+use crate::users::rules::Rules;
 
 /// Keys are sent until there are so many, or so many bytes. Then their replies are read.
 const BATCH_KEYS_MAX: usize = 256;

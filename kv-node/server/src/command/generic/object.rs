@@ -11,14 +11,14 @@ use kv_store::unstable::description::Value;
 use kv_store::{Space, StoredValueRef};
 
 use crate::command::args::Arguments;
+use crate::command::spec::flags::{ANY_TIME, READ};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Group, Handling, Resuming};
 use crate::command::string::KEY;
 use crate::command::table::{Command, help};
 use crate::command::{Action, Libraries, Read};
+use crate::monitor::status::memory::MemoryUsage;
 use crate::node::client::Client;
-use crate::spec::flags::{ANY_TIME, READ};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Group, Handling, Resuming};
-use crate::status::memory::MemoryUsage;
 
 const OBJECT: Command = Command { since: "2.2.3", complexity: "O(log n)", ..Command::DEFAULT };
 const OF_KEY: Command = Command {

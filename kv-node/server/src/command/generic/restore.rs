@@ -15,14 +15,14 @@ use kv_store::values::Origin;
 use kv_store::{Condition, Expiry, Op, OpError, Outcome, Space};
 
 use crate::command::args::Arguments;
+use crate::command::spec::flags::WRITE;
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, Category, CommandError};
 use crate::command::string::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::WRITE;
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, Category, CommandError};
 
 const BAD_FORMAT: &str = "ERR Bad data format";
 const TOO_LARGE: &str = "ERR the value is too large to be replicated at once: use kv-node import";

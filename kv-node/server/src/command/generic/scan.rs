@@ -19,9 +19,9 @@ use kv_store::unstable::ReadViewExt;
 use crate::clients::cursors::{Position, ask_for_cursor};
 use crate::command::args::Arguments;
 use crate::command::read::Cost;
+use crate::command::spec::CommandError;
 use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
-use crate::spec::CommandError;
 
 /// Most keys that one call visits, even if its `COUNT` is higher.
 const VISITED_COUNT_MAX: usize = 10_000;

@@ -17,12 +17,12 @@ use crate::command::collection::hash::field_of;
 use crate::command::collection::set::sorted_members;
 use crate::command::collection::{KEY, bulk, cost_of, parse_score};
 use crate::command::read::TOO_MANY_ELEMENTS;
+use crate::command::spec::flags::{READ, WRITE};
+use crate::command::spec::keys::{self, Keys, Reach};
+use crate::command::spec::{Argument, Category, CommandError};
 use crate::command::table::Command;
 use crate::command::{Action, CountedView, Derive, Read, touches_keys};
 use crate::node::client::Client;
-use crate::spec::flags::{READ, WRITE};
-use crate::spec::keys::{self, Keys, Reach};
-use crate::spec::{Argument, Category, CommandError};
 
 const BY: Argument = Argument::pattern("by-pattern").after("BY").at(1).optional();
 const LIMIT: Argument =

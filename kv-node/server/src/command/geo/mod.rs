@@ -16,11 +16,11 @@ use super::Action;
 use super::args::Arguments;
 use super::collection::{KEY, PER_ELEMENT, parse_score, read};
 use super::table::Command;
+use crate::command::spec::flags::{READ, WRITE};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Group};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, WRITE};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Group};
 
 const GEO: Command = Command {
     flags: READ,

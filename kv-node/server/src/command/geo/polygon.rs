@@ -5,7 +5,7 @@ use kv_node_util::earth::RADIANS_PER_DEGREE;
 use super::cell::Point;
 use super::point;
 use crate::command::args::Arguments;
-use crate::spec::CommandError;
+use crate::command::spec::CommandError;
 
 /// Each candidate of a search is compared with every edge.
 const VERTICES_COUNT_MAX: u64 = 10_000;

@@ -17,11 +17,11 @@ use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::collection::{COUNT, KEY, bulk, read};
 use crate::command::read::Cost;
+use crate::command::spec::flags::WRITE;
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, quote};
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::spec::flags::WRITE;
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, quote};
 
 const RADIUS: Argument = Argument::double("radius");
 const FROM: Argument = Argument::one_of(

@@ -23,8 +23,8 @@ use kv_store::values::json::Number;
 
 use super::CountedView;
 use super::table::Command;
-use crate::spec::keys::Keys;
-use crate::spec::{Argument, CommandError, Group};
+use crate::command::spec::keys::Keys;
+use crate::command::spec::{Argument, CommandError, Group};
 
 /// `since` is the version of Redis that has brought the module into its distribution.
 const JSON: Command = Command {

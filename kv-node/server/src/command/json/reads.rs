@@ -16,12 +16,12 @@ use super::{JSON, PATH, VALUE, budget, number_frame, parse_value, query};
 use crate::command::args::Arguments;
 use crate::command::collection::{KEY, bulk};
 use crate::command::read::Cost;
+use crate::command::spec::flags::READ;
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Flags};
 use crate::command::table::{Command, help};
 use crate::command::{Action, CountedView, LONG, Read, integer};
 use crate::node::client::Client;
-use crate::spec::flags::READ;
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags};
 
 const READS: Command = Command { arity: -2, flags: READ, arguments: &[KEY, PATH.optional()], ..JSON };
 

@@ -16,12 +16,12 @@ use super::{INDEX, JSON, PATH, VALUE, budget, parse_value, query, within_limit};
 use crate::command::action::Derived;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::collection::KEY;
+use crate::command::spec::flags::{REMOVE, WRITE};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::command::{Action, CountedView, Write, integer};
 use crate::node::client::Client;
-use crate::spec::flags::{REMOVE, WRITE};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
 
 const ADDS: Command =
     Command { arity: 4, flags: WRITE, keys: Keys::one(keys::CHANGE), arguments: &[KEY, PATH, VALUE], ..JSON };

@@ -9,10 +9,11 @@ use kv_repl::Consistency;
 
 use super::admin::OWN;
 use crate::command::Action;
+use crate::command::spec::CommandError;
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::replication::{errors, rollback};
-use crate::spec::CommandError;
+use crate::node::startup::rollback;
+use crate::replication::errors;
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.acceptrollback",

@@ -16,16 +16,16 @@ use kv_store::integrity::Corruption;
 use kv_store::unstable::ReadViewExt;
 use kv_store::{Index, ReadView, Space, Store};
 
+use crate::command::spec::flags::ADMIN;
+use crate::command::spec::keys::Reach;
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Resuming};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
+use crate::monitor::status::NodeStatus;
+use crate::monitor::status::setup::Setup;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::errors;
-use crate::spec::flags::ADMIN;
-use crate::spec::keys::Reach;
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming};
-use crate::status::NodeStatus;
-use crate::status::setup::Setup;
 
 /// What these commands have in common. All except `KV.STATUS` need a replica that has read its
 /// data.

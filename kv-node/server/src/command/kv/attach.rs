@@ -5,10 +5,10 @@ use kv_node_proxy::frame::{Hello, UNKNOWN_HELLO};
 
 use crate::command::Action;
 use crate::command::action::{Peer, SessionAction};
+use crate::command::spec::flags::OUTSIDE;
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling};
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::spec::flags::OUTSIDE;
-use crate::spec::{Argument, CommandError, Flags, Group, Handling};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.attach",

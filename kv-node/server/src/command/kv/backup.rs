@@ -17,18 +17,18 @@ use kv_store::{Index, ReadView};
 use tracing::info;
 
 use super::admin::OWN;
-use crate::access::login::Login;
-use crate::auth::users;
 use crate::command::Action;
 use crate::command::args::Arguments;
+use crate::command::spec::keys::Reach;
+use crate::command::spec::{Argument, CommandError, Handling};
 use crate::command::table::Command;
 use crate::export::backups::{BACKUPS_COUNT_MAX, Failure, OpenBackup};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::replication::{errors, settings};
 use crate::shards::common::items::user_stamps_prefix;
-use crate::spec::keys::Reach;
-use crate::spec::{Argument, CommandError, Handling};
+use crate::users::acl;
+use crate::users::login::Login;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -114,7 +114,7 @@ fn start(node: &Node, open: &Arc<OpenBackup>, form: &Form) -> Result<Frame, Comm
         Form::WithoutUsers => (without_users(backup), None),
         Form::WithUsers(login) => {
             check_may_read_users(node, login, backup.view())?;
-            (with_settings(backup, &[&settings::KEPT[..], &[users::SETTING]].concat()), None)
+            (with_settings(backup, &[&settings::KEPT[..], &[acl::SETTING]].concat()), None)
         }
         Form::Rdb(dialect) => (backup, Some(*dialect)),
     };
@@ -151,7 +151,7 @@ fn without_users(backup: Backup) -> Backup {
 /// Adds these settings, and the mark if the cluster has no users.
 fn with_settings(backup: Backup, names: &[&[u8]]) -> Backup {
     let backup = backup.with_settings(names);
-    if backup.view().setting(users::SETTING).is_some() {
+    if backup.view().setting(acl::SETTING).is_some() {
         backup
     } else {
         backup_with_mark(backup, settings::NO_USERS_MARK)

@@ -7,11 +7,11 @@ use kv_node_resp::Frame;
 
 use super::admin::OWN;
 use crate::command::Action;
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::node::client::Client;
+use crate::proxy::succession::{declare, short_id};
 use crate::replication::errors;
-use crate::replication::succession::{declare, short_id};
-use crate::spec::{Argument, CommandError};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.declaresuccessor",

@@ -23,13 +23,13 @@ use kv_store::{Condition, Expiry, ExpiryCondition, Op, Outcome, ReadView, Space,
 use super::admin::OWN;
 use crate::command::generic::keyspace::database;
 use crate::command::read::LONG;
+use crate::command::spec::keys::Reach;
+use crate::command::spec::{Argument, CommandError, Flags, Handling};
 use crate::command::table::Command;
 use crate::command::{Action, Derive, Read, catalog, check_permissions_in, integer, not_allowed};
 use crate::node::client::Client;
-use crate::ownership::SlotState;
 use crate::replication::errors::reply_to_write;
-use crate::spec::keys::Reach;
-use crate::spec::{Argument, CommandError, Flags, Handling};
+use crate::shards::ownership::SlotState;
 
 const OTHER_POSITION: Refusal = Refusal::new(Code::TryAgain, "the import is at another position", NotWritten);
 const TOO_MANY_PENDING: &str = "ERR the pending entries of the batch exceed the size limit; nothing was written";

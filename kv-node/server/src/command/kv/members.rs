@@ -18,14 +18,14 @@ use kv_store::Index;
 use tokio::time::timeout;
 
 use super::admin::OWN;
-use crate::access::login::Login;
-use crate::backend::Membership;
+use crate::command::spec::{Argument, CommandError, Handling};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::split_address;
-use crate::spec::{Argument, CommandError, Handling};
+use crate::node::options::split_address;
+use crate::replication::backend::Membership;
+use crate::users::login::Login;
 
 /// How long a client waits for a change. The change continues after that.
 const DONE_WITHIN: Duration = Duration::from_secs(30);

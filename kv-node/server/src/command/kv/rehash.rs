@@ -9,12 +9,12 @@ use kv_store::integrity::HashFunction;
 use super::admin::OWN;
 use crate::command::Action;
 use crate::command::args::Arguments;
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::node::client::Client;
+use crate::node::startup::hash_function::{estimate_pause, op};
 use crate::replication::errors;
 use crate::replication::first_values::set_if_unset;
-use crate::replication::hash_function::{estimate_pause, op};
-use crate::spec::{Argument, CommandError};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.rehash",

@@ -9,15 +9,15 @@ use kv_store::unstable::Slots;
 
 use super::admin::OWN;
 use crate::command::Action;
+use crate::command::spec::{Argument, CommandError, Handling};
 use crate::command::table::{Command, help};
+use crate::monitor::status::shard::ShardStatus;
 use crate::node::client::Client;
-use crate::options::{SHARDS_COUNT_MAX, split_address};
+use crate::node::options::{SHARDS_COUNT_MAX, split_address};
 use crate::shards::calls::Failure;
 use crate::shards::membership::{admission, seats};
 use crate::shards::moves::orders;
 use crate::shards::{Shards, growth};
-use crate::spec::{Argument, CommandError, Handling};
-use crate::status::shard::ShardStatus;
 
 const SHARD: Command = Command { arity: 2, ..OWN };
 const SLOTS: Argument = Argument::string("slots");

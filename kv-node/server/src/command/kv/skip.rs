@@ -10,10 +10,10 @@ use tracing::warn;
 use super::admin::{OWN, log_index};
 use crate::command::Action;
 use crate::command::args::Arguments;
+use crate::command::spec::{Argument, CommandError, Handling};
 use crate::command::table::Command;
+use crate::monitor::status::halt::describe;
 use crate::node::client::Client;
-use crate::spec::{Argument, CommandError, Handling};
-use crate::status::halt::describe;
 
 /// Most entries of each list in the reply.
 const LISTED_COUNT_MAX: usize = 1000;

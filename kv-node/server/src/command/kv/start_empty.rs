@@ -8,11 +8,11 @@ use kv_repl::Consistency;
 
 use super::admin::OWN;
 use crate::command::Action;
+use crate::command::spec::CommandError;
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::replication::empty_start::{Stage, confirm};
+use crate::node::startup::empty_start::{Stage, confirm};
 use crate::replication::errors;
-use crate::spec::CommandError;
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.startempty",

@@ -14,12 +14,12 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::admin::{OWN, log_index};
 use crate::command::args::Arguments;
+use crate::command::spec::keys::Reach;
+use crate::command::spec::{Argument, CommandError, Handling};
 use crate::command::table::Command;
 use crate::command::{Action, catalog, check_permissions_in};
 use crate::node::client::{Client, KeyWatch};
 use crate::replication::errors;
-use crate::spec::keys::Reach;
-use crate::spec::{Argument, CommandError, Handling};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.watch",

@@ -6,16 +6,16 @@ use bytes::Bytes;
 use kv_node_search::{Definition, Index, Limits, aliases, catalog as indexes};
 use kv_store::{ReadView, Space};
 
-use crate::access::rules::Rules;
-use crate::auth::users::{Context, Denied, Use};
 use crate::clients::aggregations::Owner;
 use crate::clients::connections::Connection;
 use crate::clients::list::connection_line;
 use crate::command::catalog;
+use crate::command::spec::{CommandError, Spec, quote};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::ownership::SlotState;
-use crate::spec::{CommandError, Spec, quote};
+use crate::shards::ownership::SlotState;
+use crate::users::acl::{Context, Denied, Use};
+use crate::users::rules::Rules;
 
 pub(super) const READS: Use = Use { reads: true, writes: false };
 pub(super) const DELETES: Use = Use { reads: true, writes: true };

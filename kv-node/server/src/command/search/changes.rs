@@ -7,7 +7,7 @@ use kv_node_search::{Definition, Formula, aliases, catalog as indexes};
 use kv_store::{Op, PutManyCondition, ReadView, Space};
 
 use super::caller::{Caller, READS};
-use crate::spec::CommandError;
+use crate::command::spec::CommandError;
 
 /// Clients match these texts exactly.
 const INDEX_EXISTS: &str = "Index already exists";

@@ -5,11 +5,12 @@
 
 mod caller;
 mod changes;
+pub(crate) mod indexes;
 mod sharded;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
-use kv_node_search::{Question, Searchable, aliases, catalog as indexes};
+use kv_node_search::{Question, Searchable, aliases, catalog};
 use kv_store::{Op, ReadView, Space};
 
 use self::caller::{Caller, DELETES, READS, prefixes_of};
@@ -17,11 +18,11 @@ use self::changes::{Change, Planner};
 use super::args::Arguments;
 use super::table::{Command, help};
 use super::{Action, LONG, Read};
-use crate::auth::users::Context;
+use crate::command::spec::flags::{ANY_TIME, READ, REMOVE, WRITE};
+use crate::command::spec::{Argument, CommandError, Flags, Group, Resuming};
 use crate::node::client::Client;
 use crate::shards::calls::Inquiry;
-use crate::spec::flags::{ANY_TIME, READ, REMOVE, WRITE};
-use crate::spec::{Argument, CommandError, Flags, Group, Resuming};
+use crate::users::acl::Context;
 
 /// So many keys are deleted by one op.
 const DELETED_COUNT_MAX: usize = 256;
@@ -274,7 +275,7 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let caller = Caller::of(client, request)?;
     let mut read = Read::new(LONG, move |view| {
         let is_visible = |name: &Bytes| caller.may_use(&prefixes_of(view.state(), name), READS).is_ok();
-        Frame::Set(indexes::names(view.state()).into_iter().filter(is_visible).map(Frame::Bulk).collect())
+        Frame::Set(catalog::names(view.state()).into_iter().filter(is_visible).map(Frame::Bulk).collect())
     });
     read.space = Space::SYSTEM;
     Ok(Action::Read(read.of_state()))

@@ -15,14 +15,14 @@ use kv_store::{Index, Op, Outcome, ReadView, Space};
 use super::Finish;
 use super::caller::{Caller, DELETES, READS};
 use super::changes::{Change, Planner};
-use crate::auth::users::Context;
 use crate::clients::watched::{unchanged, version_of};
 use crate::command::Action;
+use crate::command::spec::CommandError;
 use crate::replication::errors;
 use crate::shards::Shards;
 use crate::shards::calls::{Failure, Inquiry};
 use crate::shards::common::change::Change as SharedChange;
-use crate::spec::CommandError;
+use crate::users::acl::Context;
 
 const NOT_NESTED: &str = "ERR on a sharded cluster, a transaction or script cannot create or drop an index";
 const NOT_NESTED_CHANGE: &str = "ERR on a sharded cluster, a transaction or script cannot change an index or an alias";

@@ -7,16 +7,16 @@ use kv_node_resp::{Frame, FrameExt};
 use kv_node_util::hex::hex;
 use kv_store::Space;
 
-use crate::access::change::{self, Changed};
-use crate::auth::users::{DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors};
-use crate::backend::wall_clock_ms;
+use crate::command::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
+use crate::command::spec::secrets::{REDACTED, is_word};
+use crate::command::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming, Spec, quote};
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
-use crate::spec::secrets::{REDACTED, is_word};
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming, Spec, quote};
+use crate::replication::backend::wall_clock_ms;
+use crate::users::acl::{DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors};
+use crate::users::change::{self, Changed};
 
 const ACL: Command = Command {
     handling: Handling::NOT_IN_SCRIPTS,

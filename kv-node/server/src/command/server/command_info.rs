@@ -9,12 +9,12 @@ use kv_node_util::blocking::block;
 use kv_node_util::glob;
 
 use crate::command::read::TOO_MANY_ELEMENTS;
+use crate::command::spec::flags::ANY_TIME;
+use crate::command::spec::keys::{KeyFlags, KeyGroup, KeyPositions, Reach};
+use crate::command::spec::{Argument, ArgumentKind, Category, CommandError, Group, Resuming, Spec};
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog};
 use crate::node::client::Client;
-use crate::spec::flags::ANY_TIME;
-use crate::spec::keys::{KeyFlags, KeyGroup, KeyPositions, Reach};
-use crate::spec::{Argument, ArgumentKind, Category, CommandError, Group, Resuming, Spec};
 
 const SERVER: Command = Command {
     flags: ANY_TIME,

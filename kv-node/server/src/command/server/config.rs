@@ -17,20 +17,20 @@ use kv_store::memory::{EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING,
 use kv_store::{Op, Outcome};
 use tokio::time::timeout;
 
-use crate::access::protection::{self, yes_or_no};
 use crate::clients::connections::PROBE_AFTER;
 use crate::command::Action;
 use crate::command::slots;
+use crate::command::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
+use crate::command::spec::secrets::PASSWORD_SETTINGS;
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
 use crate::command::table::{Command, help};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::{MessageLimit, split_address};
+use crate::node::options::{MessageLimit, split_address};
 use crate::pubsub::notifications::{Classes, LETTERS};
 use crate::replication::errors::reply_to_write;
 use crate::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
-use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
-use crate::spec::secrets::PASSWORD_SETTINGS;
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, quote};
+use crate::users::protection::{self, yes_or_no};
 
 const CONFIG: Command = Command {
     handling: Handling::NOT_IN_SCRIPTS,

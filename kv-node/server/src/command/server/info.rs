@@ -18,18 +18,18 @@ use kv_store::{Index, Space};
 
 use super::saving::last_save_s;
 use crate::clients::connections::is_subscriber;
+use crate::command::spec::flags::ANY_TIME;
+use crate::command::spec::{Argument, Category, CommandError, Group, Resuming};
 use crate::command::table::Command;
 use crate::command::{Action, Libraries};
 use crate::monitor::counters::memory_corruptions;
+use crate::monitor::status::memory::{MemoryStatus, MemoryUsage};
+use crate::monitor::status::role_name;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::split_address;
+use crate::node::options::split_address;
 use crate::pubsub::subscriptions::Kind;
 use crate::replication::peers::{is_online, is_reachable, lag, linked_leader};
-use crate::spec::flags::ANY_TIME;
-use crate::spec::{Argument, Category, CommandError, Group, Resuming};
-use crate::status::memory::{MemoryStatus, MemoryUsage};
-use crate::status::role_name;
 use crate::{REDIS_VERSION, SERVER_NAME};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {

@@ -6,12 +6,12 @@ use kv_node_resp::Frame;
 use crate::clients::monitors::Monitor;
 use crate::command::action::SessionAction;
 use crate::command::args::Arguments;
+use crate::command::spec::flags::{ADMIN_OUTSIDE, READ_FAST};
+use crate::command::spec::keys::Reach;
+use crate::command::spec::{Argument, CommandError, Flags, Group};
 use crate::command::table::Command;
 use crate::command::{Action, not_allowed};
 use crate::node::client::Client;
-use crate::spec::flags::{ADMIN_OUTSIDE, READ_FAST};
-use crate::spec::keys::Reach;
-use crate::spec::{Argument, CommandError, Flags, Group};
 use crate::{REDIS_VERSION, SERVER_NAME};
 
 const SERVER: Command = Command { flags: ADMIN_OUTSIDE, group: Group::Server, ..Command::DEFAULT };

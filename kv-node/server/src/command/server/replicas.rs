@@ -15,15 +15,15 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::clients::connections::{Connection, UNBLOCKED, Unblocked};
 use crate::command::kv::admin::OWN;
+use crate::command::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::split_address;
+use crate::node::options::split_address;
 use crate::replication::errors;
 use crate::replication::followers::Copies;
 use crate::replication::peers::{is_online, linked_leader};
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming};
 
 /// Pauses between two looks at the logs of the other nodes. Most have a write a moment after the
 /// majority has it.

@@ -9,13 +9,13 @@ use kv_node_resp::Frame;
 use tracing::warn;
 
 use super::info::MODULES;
-use crate::backend::since_1970_ms;
 use crate::command::Action;
+use crate::command::spec::flags::{ANY_TIME, ANY_TIME_FAST};
+use crate::command::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming};
 use crate::command::table::{Command, help};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Resuming};
+use crate::replication::backend::since_1970_ms;
 
 const SAVING: Command = Command {
     flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING),

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use kv_node_resp::Frame;
 use tokio::time::timeout;
 
+use crate::command::spec::{Argument, Category, CommandError, Flags, Group, Spec};
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, may_send};
+use crate::monitor::sentinel::Member;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::sentinel::Member;
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Spec};
 
 /// How long a request waits for an election. Then the client is better off with the next node.
 const LEADER_TIME_MAX: Duration = Duration::from_secs(2);

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 
+use crate::command::spec::flags::{ADMIN, ADMIN_OUTSIDE, ANY_TIME};
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, Spec};
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
 use crate::monitor::slow::{Entry, Event, Kind};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::spec::flags::{ADMIN, ADMIN_OUTSIDE, ANY_TIME};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Resuming, Spec};
 
 const SLOWLOG: Command = Command { arity: 2, flags: ADMIN, group: Group::Server, since: "2.2.12", ..Command::DEFAULT };
 const LATENCY: Command = Command {

@@ -6,13 +6,13 @@ use kv_node_rdb::write::Dialect;
 use kv_node_resp::Frame;
 
 use crate::command::action::{Peer, SessionAction};
+use crate::command::spec::flags::ADMIN_OUTSIDE;
+use crate::command::spec::keys::Reach;
+use crate::command::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 use crate::command::table::Command;
 use crate::command::{Action, integer, not_allowed};
 use crate::export::IDEMPOTENCY_CAPABILITY;
 use crate::node::client::Client;
-use crate::spec::flags::ADMIN_OUTSIDE;
-use crate::spec::keys::Reach;
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 
 const SYNC: Command = Command {
     name: "sync",

@@ -12,12 +12,12 @@ use super::{ID, REFERENCES, STREAM, id, number, references, reply};
 use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, read};
+use crate::command::spec::flags::{READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Handling};
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Handling};
 
 /// Most entries that a trim with `~` removes unless it has a `LIMIT`, as in Redis.
 const DEFAULT_LIMIT: u64 = 10_000;

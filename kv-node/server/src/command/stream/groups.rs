@@ -12,12 +12,12 @@ use super::{
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, at_least};
+use crate::command::spec::flags::{ANY_TIME, REMOVE, REMOVE_FAST, WRITE};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::{Command, help, misused_subcommand};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{ANY_TIME, REMOVE, REMOVE_FAST, WRITE};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
 
 /// The greatest `COUNT` of `XAUTOCLAIM` in Redis.
 const CLAIMED_COUNT_MAX: u64 = i64::MAX as u64 / 16;

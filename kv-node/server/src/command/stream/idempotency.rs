@@ -8,12 +8,12 @@ use kv_store::values::stream::{IdempotencyKey, StreamError, StreamOp, StreamRef}
 use super::{STREAM, id, reply};
 use crate::command::args::Arguments;
 use crate::command::collection::KEY;
+use crate::command::spec::flags::{REMOVE_FAST, WRITE_FAST};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Handling};
 use crate::command::table::Command;
 use crate::command::{Action, catalog, check_permissions};
 use crate::node::client::Client;
-use crate::spec::flags::{REMOVE_FAST, WRITE_FAST};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Handling};
 
 const PRODUCER: Argument = Argument::string("pid");
 const MESSAGE: Argument = Argument::string("iid");

@@ -10,12 +10,12 @@ use super::{
 };
 use crate::command::args::Arguments;
 use crate::command::collection::{KEY, LINEAR, PER_RANGE, RANDOM, bulk, cost_of_up_to};
+use crate::command::spec::flags::{ANY_TIME, READ};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::{Command, help, misused_subcommand};
 use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
-use crate::spec::flags::{ANY_TIME, READ};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
 
 const FILTERS: Argument = Argument::block(
     "filters",

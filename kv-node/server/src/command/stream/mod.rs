@@ -16,9 +16,9 @@ use kv_store::values::stream::{Delivery, References, StreamEntry, StreamError, S
 
 use super::collection::bulk;
 use super::table::Command;
+use crate::command::spec::keys::Keys;
+use crate::command::spec::{Argument, CommandError, Group};
 use crate::replication::errors::reply_to_write;
-use crate::spec::keys::Keys;
-use crate::spec::{Argument, CommandError, Group};
 
 const STREAM: Command =
     Command { group: Group::Stream, keys: Keys::ONE, since: "5.0.0", complexity: "O(log n)", ..Command::DEFAULT };

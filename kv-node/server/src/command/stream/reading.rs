@@ -13,18 +13,18 @@ use super::{
     no_key_or_group, reply, start,
 };
 use crate::blocking::waiters::{KeyChanges, Wanted};
-use crate::clients::attachment::Attachment;
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::blocked::{Blocked, Woken, copies, deadline};
 use crate::command::collection::{KEY, PER_RANGE, cost_of, cost_of_up_to, encoded_array, read, read_many, slices};
 use crate::command::read::TOO_MANY_ELEMENTS;
+use crate::command::spec::flags::{READ, REMOVE};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Flags};
 use crate::command::table::Command;
 use crate::node::client::Client;
+use crate::proxy::attachment::Attachment;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, REMOVE};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags};
 
 /// A blocked client's read of more entries than this does not hold up other clients.
 const QUICK_COUNT_MAX: u64 = 256;

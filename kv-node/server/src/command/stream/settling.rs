@@ -8,12 +8,12 @@ use super::{GROUP, ID, REFERENCES, STREAM, id, no_key_or_group, references, repl
 use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::collection::{KEY, PER_ELEMENT, at_least};
+use crate::command::spec::flags::REMOVE_FAST;
+use crate::command::spec::keys::{self, KeyFlags, Keys};
+use crate::command::spec::{Argument, CommandError, quote};
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::REMOVE_FAST;
-use crate::spec::keys::{self, KeyFlags, Keys};
-use crate::spec::{Argument, CommandError, quote};
 
 const IDS: Argument = Argument::block("ids", &[Argument::integer("numids"), ID.multiple()]).after("IDS");
 const SETTLING: Command = Command { flags: REMOVE_FAST, since: "8.2.0", complexity: PER_ELEMENT, ..STREAM };

@@ -8,11 +8,11 @@ use kv_store::values::string::{BitField, BitStep, FieldChange, FieldOverflow};
 use super::KEY;
 use super::bits::{READ_BITS, WRITE_BITS, check_offset};
 use crate::command::args::Keyword;
+use crate::command::spec::keys::{self, Keys, Reach};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
 use crate::replication::errors::reply_to_write;
-use crate::spec::keys::{self, Keys, Reach};
-use crate::spec::{Argument, CommandError};
 
 const ENCODING: Argument = Argument::string("encoding");
 const OFFSET: Argument = Argument::integer("offset");

@@ -11,13 +11,13 @@ use kv_store::{Op, Outcome};
 
 use super::{KEY, READ_ONE, WRITE_ONE};
 use crate::command::args::Keyword;
+use crate::command::spec::flags::{READ, WRITE};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Group};
 use crate::command::table::Command;
 use crate::command::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, WRITE};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Group};
 
 pub(crate) const READ_BITS: Command = Command { group: Group::Bitmap, ..READ_ONE };
 pub(crate) const WRITE_BITS: Command = Command { group: Group::Bitmap, flags: WRITE, ..WRITE_ONE };

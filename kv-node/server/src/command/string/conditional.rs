@@ -12,12 +12,12 @@ use super::{KEY, VALUE, WRITE_ONE};
 use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::generic::expiry::Unit;
+use crate::command::spec::flags::{READ_FAST, REMOVE_FAST};
+use crate::command::spec::keys::{self, KeyFlags, Keys, Reach};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ_FAST, REMOVE_FAST};
-use crate::spec::keys::{self, KeyFlags, Keys, Reach};
-use crate::spec::{Argument, CommandError};
 
 pub(super) const COMPARISONS: [Argument; 4] = [
     Argument::string("ifeq-value").after("IFEQ"),

@@ -12,11 +12,11 @@ use super::{KEY, READ_ONE};
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::read::LONG;
+use crate::command::spec::flags::READ;
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::spec::flags::READ;
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
 
 /// Most cells of the table. It takes some tenths of a second, and 32 MiB.
 const CELLS_MAX: usize = 1 << 28;

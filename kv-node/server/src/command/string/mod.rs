@@ -13,11 +13,11 @@ use kv_store::{Op, Outcome, PutManyCondition, StoredValueRef};
 
 use super::table::Command;
 use super::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
+use crate::command::spec::flags::{READ, READ_FAST, WRITE, WRITE_FAST};
+use crate::command::spec::keys::{self, Keys};
+use crate::command::spec::{Argument, CommandError, Group};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{READ, READ_FAST, WRITE, WRITE_FAST};
-use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Group};
 
 pub(super) const READ_ONE: Command =
     Command { flags: READ_FAST, keys: Keys::ONE, group: Group::String, complexity: "O(log n)", ..Command::DEFAULT };

@@ -6,11 +6,11 @@ use kv_store::values::string::{Decimal, DecimalError};
 use kv_store::{Op, Outcome};
 
 use super::{KEY, WRITE_ONE};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::{Argument, CommandError};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {

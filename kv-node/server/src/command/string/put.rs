@@ -11,12 +11,12 @@ use super::{KEY, VALUE, WRITE_ONE, get, one_if_done};
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::generic::expiry::{TIMES, Unit};
+use crate::command::spec::flags::{REMOVE_FAST, WRITE};
+use crate::command::spec::keys::{self, Keys, Reach};
+use crate::command::spec::{Argument, CommandError};
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::replication::errors::reply_to_write;
-use crate::spec::flags::{REMOVE_FAST, WRITE};
-use crate::spec::keys::{self, Keys, Reach};
-use crate::spec::{Argument, CommandError};
 
 /// The arguments EX, PX, EXAT and PXAT, and one more.
 pub(super) const fn time_or(other: Argument) -> [Argument; 5] {

@@ -9,10 +9,10 @@ use kv_store::{Index, Kind, Space};
 use tokio::time::Instant;
 
 use super::{Connected, check, node, talk, until, until_blocked};
-use crate::backend::testing::TestBackend;
 use crate::blocking::waiters::{QueuePosition, Wanted};
 use crate::node::Node;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
 
 fn new_node() -> Arc<Node> {
     node(Arc::new(TestBackend::new()), NodeOptions::default())

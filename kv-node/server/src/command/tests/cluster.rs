@@ -5,9 +5,9 @@ use std::sync::Arc;
 use kv_node_util::hex::hex;
 
 use super::{Connected, check, node, talk, talk_with};
-use crate::backend::Backend;
-use crate::backend::testing::TestBackend;
-use crate::options::{FollowerMode, NodeOptions};
+use crate::node::options::{FollowerMode, NodeOptions};
+use crate::replication::backend::Backend;
+use crate::replication::backend::testing::TestBackend;
 
 #[test]
 fn the_leader_has_all_slots() {

@@ -7,9 +7,9 @@ use kv_store::unstable::LEVEL_FLOOR;
 
 use super::users::{last, new_node};
 use super::{converse, node};
-use crate::backend::testing::TestBackend;
 use crate::node::Node;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
 
 const COUNT: usize = 2000;
 /// A name whose hash has the form of a short cursor.

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use crate::command::catalog;
-use crate::spec::Spec;
+use crate::command::spec::Spec;
 
 /// The families as they are called in the table of commands and on the page.
 const FAMILIES: &[(&str, &str)] = &[

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{check, talk_to};
-use crate::backend::testing::TestBackend;
+use crate::replication::backend::testing::TestBackend;
 
 /// The clock of a new [`TestBackend`] is at 1,000 seconds.
 #[test]

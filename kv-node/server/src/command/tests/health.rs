@@ -9,7 +9,7 @@ use kv_repl::types::{Configuration, Incarnation, Member};
 use kv_repl::{NodeId, Role};
 
 use super::talk_to;
-use crate::backend::testing::TestBackend;
+use crate::replication::backend::testing::TestBackend;
 
 fn peer(id: u64, silent_s: u64, stalled_s: Option<u64>) -> PeerStatus {
     let mut peer = PeerStatus::initial(NodeId::new(id), "peer:7101");

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Connected, node, until};
-use crate::backend::testing::TestBackend;
+use crate::monitor::status::conditions;
 use crate::node::Node;
-use crate::options::NodeOptions;
-use crate::status::conditions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
 
 /// A node with an index and a document. Its indexer does not run yet.
 async fn started(index_wait_time_max: Duration) -> (Arc<Node>, Connected) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kv_node_resp::encode_request;
 
 use super::talk_to;
-use crate::backend::testing::TestBackend;
+use crate::replication::backend::testing::TestBackend;
 
 const DOCUMENT: &str = r#"JSON.SET k $ {"a":[1,2.5,"x"],"b":{"a":true,"s":"é"},"n":7}"#;
 const NO_KEY: &str = "-ERR could not perform this operation on a key that doesn't exist";

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use kv_store::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-use crate::backend::Backend;
-use crate::backend::testing::{PATIENCE, TestBackend};
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::Backend;
+use crate::replication::backend::testing::{PATIENCE, TestBackend};
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const ABORTED: &str = "-EXECABORT Transaction discarded because of: ";

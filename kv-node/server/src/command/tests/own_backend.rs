@@ -14,7 +14,7 @@ use kv_store::{Index, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 
 use super::talk_to;
-use crate::backend::{Backend, Membership, wall_clock_ms};
+use crate::replication::backend::{Backend, Membership, wall_clock_ms};
 
 const SCRIPT: &str = "EVAL \"return redis.call('hincrby', 'h', 'n', redis.call('get', 'a'))\" 0";
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{converse, node, talk_to, talk_with};
-use crate::auth::passwords::Passwords;
-use crate::backend::testing::TestBackend;
 use crate::command::catalog;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
+use crate::users::passwords::Passwords;
 
 const REQUIRED: &str = "-NOAUTH Authentication required.\r\n";
 const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";

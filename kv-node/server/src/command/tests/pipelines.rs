@@ -5,9 +5,9 @@ use std::sync::Arc;
 use kv_repl::{ReadError, WriteError};
 
 use super::{Connected, node, talk_to};
-use crate::backend::testing::TestBackend;
 use crate::jobs::Passenger;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
 
 const INCREMENT: &str = "EVAL \"return redis.call('incr','n')\" 0";
 

@@ -6,13 +6,13 @@ use tokio::io::duplex;
 use tokio_util::sync::CancellationToken;
 
 use super::{Connected, node};
-use crate::access::protection::{BOOTSTRAP_MARK, REFUSAL};
-use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
 use crate::session;
+use crate::users::protection::{BOOTSTRAP_MARK, REFUSAL};
 
 const OLD_MARK: [u8; 8] = [0; 8];
 

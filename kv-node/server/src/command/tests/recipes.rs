@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::talk_to;
-use crate::backend::testing::TestBackend;
+use crate::replication::backend::testing::TestBackend;
 
 /// A store, and a script that is run on it again and again.
 struct Recipe {

@@ -10,9 +10,9 @@ use kv_repl::{ReadError, WriteError};
 use tokio::time::sleep;
 
 use super::{Connected, converse, node, talk_to, talk_with, until, until_blocked};
-use crate::backend::Backend;
-use crate::backend::testing::TestBackend;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::Backend;
+use crate::replication::backend::testing::TestBackend;
 
 fn refusing_once(call: usize, write: WriteError, read: ReadError) -> Arc<TestBackend> {
     let backend = TestBackend::new();

@@ -8,11 +8,11 @@ use kv_store::limits::KEY_BYTES_MAX;
 use proptest::prelude::*;
 
 use super::{check, talk, talk_to, talk_with};
-use crate::backend::server::ServerBackend;
-use crate::backend::testing::TestBackend;
 use crate::command::catalog;
-use crate::options::NodeOptions;
-use crate::spec::Flags;
+use crate::command::spec::Flags;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::server::ServerBackend;
+use crate::replication::backend::testing::TestBackend;
 
 #[test]
 fn strings() {
@@ -347,7 +347,7 @@ fn info_has_the_figures_of_the_replica() {
 fn own_commands() {
     let status = talk("KV.STATUS\r\n");
     let json = status.split_once("\r\n").unwrap().1.trim_end();
-    let status: crate::status::NodeStatus = serde_json::from_str(json).unwrap();
+    let status: crate::monitor::status::NodeStatus = serde_json::from_str(json).unwrap();
     assert_eq!((status.id, status.role.as_str(), status.member.as_deref()), (1, "leader", Some("voter")));
 
     let backend = Arc::new(TestBackend::new());

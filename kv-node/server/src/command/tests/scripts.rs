@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::{check, converse, exchange, node, talk, talk_to};
-use crate::backend::testing::TestBackend;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
 
 /// Runs the requests of a file, the lines that begin with `> `, and compares all replies.
 #[track_caller]

@@ -1,7 +1,7 @@
 //! The `FT.*` commands together with the other features of the server.
 
 use super::json::replies_of;
-use crate::backend::testing::TestBackend;
+use crate::replication::backend::testing::TestBackend;
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC";
 const ALL: &str = "FT.SEARCH i * NOCONTENT";

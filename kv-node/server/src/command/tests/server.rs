@@ -5,8 +5,8 @@ use std::sync::Arc;
 use kv_repl::{ReadError, WriteError};
 
 use super::{Connected, check, node, talk, talk_to};
-use crate::backend::testing::TestBackend;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
 
 /// Every request is slow enough for this limit.
 const LOG_ALL: &str = "CONFIG SET slowlog-log-slower-than 0";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{check, talk, talk_to};
-use crate::backend::testing::TestBackend;
+use crate::replication::backend::testing::TestBackend;
 
 #[test]
 fn a_transaction_replies_with_an_array() {

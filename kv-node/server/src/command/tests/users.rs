@@ -6,12 +6,12 @@ use kv_node_lua::Digest;
 use kv_repl::{ReadError, WriteError};
 
 use super::{Connected, converse, node, talk_to};
-use crate::auth::passwords::Passwords;
-use crate::backend::testing::TestBackend;
 use crate::command::catalog;
+use crate::command::spec::{Flags, Spec};
 use crate::node::Node;
-use crate::options::NodeOptions;
-use crate::spec::{Flags, Spec};
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
+use crate::users::passwords::Passwords;
 
 const OK: &str = "+OK\r\n";
 const REQUIRED: &str = "-NOAUTH Authentication required.\r\n";

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use kv_store::Space;
 
-use crate::access::login::Login;
-use crate::access::rules::Rules;
+use crate::command::spec::CommandError;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::spec::CommandError;
+use crate::users::login::Login;
+use crate::users::rules::Rules;
 
 impl Client {
     /// From now on, uses the newest users that the node knows. No request may wait that was checked

@@ -11,21 +11,21 @@ use kv_repl::changes::Watch;
 use kv_store::Space;
 use tokio::time::Interval;
 
-use crate::access::login::Login;
-use crate::access::rules::Rules;
-use crate::clients::attachment::Attachment;
 use crate::clients::connections::{Connection, Endpoints};
 use crate::clients::places::{Place, PlaceKind, TOO_MANY_CLIENTS};
-use crate::clients::proxy_ports::ProxyPorts;
 use crate::clients::transaction::{Transaction, UsedSlots};
 use crate::clients::watched::Watches;
 use crate::export::Handshake;
 use crate::export::backups::OpenBackup;
 use crate::monitor::counters::increment;
 use crate::node::Node;
+use crate::proxy::attachment::Attachment;
+use crate::proxy::attachment::ports::ProxyPorts;
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::pubsub::tracking::Tracking;
 use crate::replication::staleness::{RoleAtOpen, Staleness};
+use crate::users::login::Login;
+use crate::users::rules::Rules;
 
 /// The memory of a subscription, beside its name.
 const SUBSCRIPTION_BYTES: usize = 200;
@@ -41,7 +41,7 @@ pub struct Client {
     /// Whether the client has to give a password before it can do anything else.
     pub(crate) needs_auth: bool,
     /// Whether it runs on another machine, and the node does not know yet whether it may serve it:
-    /// see [`protection`](crate::access::protection).
+    /// see [`protection`](crate::users::protection).
     pub(crate) admission_pending: bool,
     /// Whether its node has yet to [check in](crate::shards::membership::check_in) with the
     /// other shards.

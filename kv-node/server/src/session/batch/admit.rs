@@ -10,20 +10,20 @@ use kv_node_resp::{Code, Frame, FrameExt};
 use tokio::sync::Semaphore;
 
 use super::prerequisites::{Prerequisite, is_ready};
-use super::replay::Known;
 use super::{Batch, Next, Record, Step, Wait};
 use crate::clients::crowd::takes_turns;
-use crate::clients::headroom::OUT_OF_MEMORY;
-use crate::clients::uncertainty::Uncertainty;
 use crate::command::common::CommonChange;
+use crate::command::spec::{Handling, Request};
 use crate::command::{self, SessionAction, Subscribed};
 use crate::jobs::REPLIES_BYTES_MAX;
+use crate::memory::headroom::OUT_OF_MEMORY;
 use crate::node::client::Client;
+use crate::proxy::attachment::uncertainty::Uncertainty;
+use crate::proxy::batch::Known;
 use crate::session::audit::Audited;
 use crate::session::fence;
 use crate::session::outbox::Reply;
 use crate::session::waiting::{passes_protection, watch};
-use crate::spec::{Handling, Request};
 
 impl Batch<'_> {
     /// Admits the requests that have no record yet. Returns what happens to the connection if the
@@ -200,7 +200,7 @@ impl Batch<'_> {
     }
 
     /// Writes the lines of the audit log for the replies that are ready.
-    pub(in crate::session) fn write_audit_lines(&mut self) {
+    pub(crate) fn write_audit_lines(&mut self) {
         for record in &mut self.records[self.ready.clone()] {
             // A reply that the client does not want is gone, so the outcome stays unknown.
             if let Some(audited) = record.audited.take()

@@ -9,10 +9,10 @@ use super::{Batch, Record, Step};
 use crate::clients::transaction::Transaction;
 use crate::command;
 use crate::command::slots::{self, Unsettled};
+use crate::command::spec::{CommandError, Request};
 use crate::node::Node;
 use crate::node::client::{Client, Planning};
 use crate::replication::staleness::Staleness;
-use crate::spec::{CommandError, Request};
 
 impl Batch<'_> {
     /// Whether a pending request uses a slot that is being handed over.

@@ -14,16 +14,16 @@ use kv_repl::Role;
 
 use super::writes::await_eviction;
 use super::{Batch, Record, Step, is_hindered, may_have_run};
-use crate::clients::attachment::Attachment;
 use crate::command::slots::is_moving;
+use crate::command::spec::{OwnedRequest, Request};
 use crate::jobs::trace::{JobTrace, Trace};
 use crate::jobs::{Job, Passenger, REPLIES_BYTES_MAX, Work};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::planted::{self, Mistake};
+use crate::proxy::attachment::Attachment;
 use crate::replication::errors;
 use crate::replication::staleness::Staleness;
-use crate::spec::{OwnedRequest, Request};
 
 /// Most passengers with no job between them. More are cheaper with a commit of their own.
 const NEIGHBORS_MAX: usize = 256;

@@ -14,21 +14,17 @@
 //! A batch stops before a request that waits, such as `WAIT`, and when its replies have grown
 //! large. The session sends the replies so far, and then lets it go on.
 //!
-//! Requests are checked against the [rules](crate::access::rules) that this node knows. If
+//! Requests are checked against the [rules](crate::users::rules) that this node knows. If
 //! others were in force when the work was done, it did not count. Then the requests are handled
 //! once more.
 
 mod admit;
 mod again;
-mod allowance;
 mod jobs;
-mod label;
-mod owned;
 mod prerequisites;
 mod reads;
 mod record;
-mod replay;
-mod writes;
+pub(crate) mod writes;
 
 use std::mem;
 use std::ops::Range;
@@ -43,28 +39,27 @@ use tokio::sync::OwnedSemaphorePermit;
 use tracing::debug;
 
 use self::jobs::LastCall;
-pub(super) use self::label::Label;
-pub(super) use self::record::Record;
-use self::record::Step;
-pub(super) use self::replay::{Recalled, Replay};
+pub(crate) use self::record::Record;
+pub(crate) use self::record::Step;
 use super::fence::Fence;
 use super::outbox::Reply;
 use super::waiting::{is_pop, later};
 use super::{HANGUP_TIME, order};
-use crate::clients::attachment::Ending;
 use crate::clients::buffers::{Buffer, Share};
 use crate::command::Peer;
 use crate::command::common::CommonChange;
+use crate::command::spec::{Handling, OwnedRequest, Spec};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::monitor::slow::Kind;
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::proxy::attachment::Ending;
+use crate::proxy::batch::Replay;
 use crate::replication::staleness::Staleness;
-use crate::spec::{Handling, OwnedRequest, Spec};
 
 /// What happens to the connection after a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(crate) enum Next {
     /// It stays open for more requests.
     Requests,
     /// The batch is not finished: its next request waits, or its replies have to be sent first.
@@ -95,23 +90,23 @@ enum Trip {
     Answers,
 }
 
-pub(super) struct Batch<'a> {
-    requests: &'a [OwnedRequest],
+pub(crate) struct Batch<'a> {
+    pub(crate) requests: &'a [OwnedRequest],
     /// One for each request that has been admitted. The session keeps the memory of the list.
-    records: &'a mut Vec<Record>,
+    pub(crate) records: &'a mut Vec<Record>,
     /// The records before this position have no steps left.
-    done: usize,
+    pub(crate) done: usize,
     /// The records before this position are counted in the histograms of their commands.
     counted: usize,
     /// The records whose replies the session sends next.
-    ready: Range<usize>,
+    pub(crate) ready: Range<usize>,
     wait: Option<Wait>,
     pub(super) began: Instant,
-    pub(super) fence: Fence,
+    pub(crate) fence: Fence,
     /// Whether the requests that may add data are [refused](super::shortage).
     pub(super) is_out_of_memory: bool,
     /// Present if the client is behind a proxy.
-    pub(super) replay: Option<Replay>,
+    pub(crate) replay: Option<Replay>,
 
     /// The memory of the replies that are not ready, as far as it is not shared with the store.
     copied_bytes: usize,
@@ -120,7 +115,7 @@ pub(super) struct Batch<'a> {
     /// The memory of the replies that were made on admission, since it last stopped to send them.
     immediate_bytes: usize,
     /// The memory that the nodes will probably keep for the writes that it has admitted since then.
-    kept_bytes: usize,
+    pub(crate) kept_bytes: usize,
     /// The permit of its last step, if this has read many elements. The session drops it once the
     /// replies count in the outbox.
     pub(super) permit: Option<OwnedSemaphorePermit>,
@@ -132,7 +127,7 @@ pub(super) struct Batch<'a> {
     own_entry: Option<Index>,
 
     /// Whether the last run may have changed keys.
-    has_written: bool,
+    pub(crate) has_written: bool,
     /// Whether the subscriptions have all messages from before the next request.
     has_messages: bool,
     /// Present once it has waited for its node to check in: whether it has waited for a leader too.
@@ -201,26 +196,26 @@ impl<'a> Batch<'a> {
     }
 
     /// Whether the mailbox may have invalidations that must leave with the replies that are ready.
-    pub(super) fn has_invalidations(&self, client: &Client) -> bool {
+    pub(crate) fn has_invalidations(&self, client: &Client) -> bool {
         self.has_written && client.tracking.is_some()
     }
 
     /// The replies that the last run has made.
-    pub(super) fn ready(&self) -> impl ExactSizeIterator<Item = &Reply> {
+    pub(crate) fn ready(&self) -> impl ExactSizeIterator<Item = &Reply> {
         self.records[self.ready.clone()].iter().map(|record| &record.reply)
     }
 
     /// How many requests have a reply, with those that are ready.
-    pub(super) fn answered_count(&self) -> usize {
+    pub(crate) fn answered_count(&self) -> usize {
         self.ready.end
     }
 
     /// The database that was selected before the next request without a reply, if that is admitted.
-    pub(super) fn next_database(&self) -> Option<Space> {
+    pub(crate) fn next_database(&self) -> Option<Space> {
         self.records.get(self.ready.end).map(|record| record.database)
     }
 
-    pub(super) fn take_ready(&mut self) -> impl Iterator<Item = Reply> {
+    pub(crate) fn take_ready(&mut self) -> impl Iterator<Item = Reply> {
         let records = self.records[self.ready.clone()].iter_mut();
         records.map(|Record { reply, .. }| Reply { frame: mem::replace(&mut reply.frame, Frame::Null), ..*reply })
     }

@@ -11,9 +11,9 @@ use super::{Batch, again};
 use crate::command;
 use crate::command::common::CommonChange;
 use crate::command::slots::{self, Unsettled};
+use crate::command::spec::{Handling, Request};
 use crate::node::client::Client;
 use crate::planted::{Mistake, rule};
-use crate::spec::{Handling, Request};
 
 pub(super) enum Prerequisite {
     /// Only that the requests before it have their replies.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::jobs::await_passengers;
 use super::{Batch, Step, is_hindered};
 use crate::command::read::needs_time;
+use crate::command::spec::Request;
 use crate::command::{CountedView, LONG, QUICK_COST_MAX, Read};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::Node;
@@ -17,7 +18,6 @@ use crate::node::client::Client;
 use crate::planted::{Mistake, rule};
 use crate::replication::errors;
 use crate::replication::staleness::Staleness;
-use crate::spec::Request;
 
 impl Batch<'_> {
     /// Runs all reads up to the next step of another kind. All accept the same staleness.

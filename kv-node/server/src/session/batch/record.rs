@@ -12,30 +12,30 @@ use std::sync::Arc;
 use kv_node_resp::Frame;
 use kv_store::{Outcome, Space};
 
+use crate::command::spec::{Flags, Request};
 use crate::command::{self, Executed, Handled, Read, Report, Scope, SessionAction, TransactionStep, Write};
 use crate::jobs::{Address, Origin, Work};
 use crate::node::client::Client;
 use crate::replication::staleness::Staleness;
 use crate::session::audit::Audited;
 use crate::session::outbox::Reply;
-use crate::spec::{Flags, Request};
 
 /// With its request, a record has all that is needed to handle that once more, although the
 /// connection may have gone on since.
-pub(in crate::session) struct Record {
+pub(crate) struct Record {
     /// What is left to do for the reply.
-    pub(super) step: Option<Step>,
-    pub(super) reply: Reply,
+    pub(crate) step: Option<Step>,
+    pub(crate) reply: Reply,
     /// Whether the client wants the reply: see `CLIENT REPLY`.
-    pub(super) is_wanted: bool,
+    pub(crate) is_wanted: bool,
     /// The database that was selected before the request.
     pub(super) database: Space,
     /// The transaction, if the request is `EXEC`.
-    pub(super) executed: Option<Box<Executed>>,
+    pub(crate) executed: Option<Box<Executed>>,
     pub(super) audited: Option<Box<Audited>>,
 }
 
-pub(super) enum Step {
+pub(crate) enum Step {
     Read(Read, Staleness),
     Write(Write),
     Job(Work),
@@ -64,7 +64,7 @@ impl Record {
     }
 
     /// Whether the request has yet to take effect.
-    pub(super) fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         !matches!(self.step, None | Some(Step::Answer(..)))
     }
 
@@ -73,7 +73,7 @@ impl Record {
     }
 
     /// Whether its step may change data, so that the nodes keep its result for a proxy.
-    pub(super) fn has_kept_result(&self) -> bool {
+    pub(crate) fn has_kept_result(&self) -> bool {
         match &self.step {
             Some(Step::Job(work)) => !work.is_read_only(),
             step => matches!(step, Some(Step::Write(_))),
@@ -89,7 +89,7 @@ impl Record {
             }
     }
 
-    pub(super) fn end_with(&mut self, frame: Frame) {
+    pub(crate) fn end_with(&mut self, frame: Frame) {
         self.step = None;
         self.reply.frame = frame;
     }

@@ -9,13 +9,13 @@ use kv_store::Outcome;
 
 use super::{Batch, Step, is_hindered, may_have_run};
 use crate::clients::buffers::{Buffer, Share};
-use crate::command::proxied::Pinned;
+use crate::command::spec::Request;
 use crate::command::{LONG, LoggedRead, Read, Reply, Sharing};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::proxy::planning::Pinned;
 use crate::replication::staleness::Staleness;
-use crate::spec::Request;
 
 /// Most keys that are read by ops in the log before a write, and most cost of these reads. More are
 /// cheaper with a barrier and a sync of their own.
@@ -201,7 +201,7 @@ pub(super) async fn await_eviction(node: &Node) {
 }
 
 /// Makes the reply to a logged read from the outcome of its op.
-pub(super) fn reply_to(read: Read, request: Request<'_>, node: &Arc<Node>) -> Reply {
+pub(crate) fn reply_to(read: Read, request: Request<'_>, node: &Arc<Node>) -> Reply {
     let read = LoggedRead::new(read, request.keys().unwrap_or_default());
     let node = Arc::clone(node);
     Box::new(move |outcome| read.reply(outcome, &node))

@@ -3,7 +3,7 @@
 use tokio::time::sleep;
 
 use super::*;
-use crate::clients::headroom::{OUT_OF_MEMORY, Patience};
+use crate::memory::headroom::{OUT_OF_MEMORY, Patience};
 
 const WAIT_TIME_MAX: Duration = Duration::from_secs(4);
 const REFUSING: Patience = Patience { wait_time_max: WAIT_TIME_MAX, ends_in_refusal: true };

@@ -20,12 +20,12 @@ use super::items::{self, Items};
 use super::patience::Patience;
 use super::turns::{Turn, first_shard};
 use super::{Merge, catch_up_with, closing_op, merge, others_in, send_all};
-use crate::ownership::Holders;
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Failure, Request, TurnCall};
 use crate::shards::host::{CALL_TIME_MAX, Host};
 use crate::shards::membership::gossip::tell_all_with;
 use crate::shards::names;
+use crate::shards::ownership::Holders;
 
 /// A change that has begun. If it is dropped, its turn ends after a time limit.
 pub(crate) struct Change {

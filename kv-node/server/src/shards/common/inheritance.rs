@@ -4,10 +4,10 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::{Merge, items, merge};
-use crate::ownership::Stage;
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Failure, Request};
 use crate::shards::host::{CALL_TIME_MAX, Host, Route};
+use crate::shards::ownership::Stage;
 
 /// Decides about the items that only the inheriting shard has.
 #[derive(Clone, Copy, PartialEq, Eq)]

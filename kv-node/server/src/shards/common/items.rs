@@ -21,12 +21,12 @@ use kv_store::unstable::SLOTS_SETTING;
 use kv_store::{Op, PutManyCondition, ReadView, Space, end_of_prefix};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::access::protection;
-use crate::auth::users::{self, DEFAULT_USER, Lines, Users};
-use crate::replication::given_options;
+use crate::node::startup::given_options;
 use crate::replication::settings::KEPT;
 use crate::shards::calls::Failure;
 use crate::shards::directory;
+use crate::users::acl::{self, DEFAULT_USER, Lines, Users};
+use crate::users::protection;
 
 const STAMP: &[u8] = b"stamp:";
 /// The names of items, and how they begin. Keys of the system space keep theirs.
@@ -79,7 +79,7 @@ fn joined(prefix: &[u8], name: &[u8]) -> Bytes {
 
 /// The users as they are stored. Their rules may name commands that this release does not know.
 fn users_of(state: &ReadView) -> Result<Lines, Failure> {
-    let text = state.setting(users::SETTING).cloned().unwrap_or_else(|| Users::default().encode().into());
+    let text = state.setting(acl::SETTING).cloned().unwrap_or_else(|| Users::default().encode().into());
     Lines::decode(&text).ok_or_else(|| Failure::Refused("the users were written by a newer release".to_owned()))
 }
 
@@ -281,7 +281,7 @@ mod tests {
     }
 
     fn users_op(text: &[u8]) -> Bytes {
-        Op::SetSetting { name: users::SETTING, value: Some(text), is_rule: true }.encode().unwrap().into()
+        Op::SetSetting { name: acl::SETTING, value: Some(text), is_rule: true }.encode().unwrap().into()
     }
 
     #[test]

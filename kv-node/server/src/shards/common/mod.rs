@@ -31,8 +31,8 @@ use super::calls::{Answer, Failure, Message, Reply, Request};
 use super::directory::registered;
 use super::host::{CALL_TIME_MAX, Host};
 use super::membership::seats::check_member;
-use crate::auth::users::SETTING;
-use crate::ownership::{Ownership, Stage};
+use crate::shards::ownership::{Ownership, Stage};
+use crate::users::acl::SETTING;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 

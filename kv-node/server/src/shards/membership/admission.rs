@@ -28,10 +28,10 @@ use super::NO_ID;
 use super::gossip::{stranger, tell_all};
 use super::greeting::{Found, greet};
 use super::seats::{check_member, check_silent, is_reserved_for, replace_seat};
-use crate::ownership::{Card, Ownership, Seat, Stage};
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Application, Failure, KeysDigest, Reply, Request, Verdict};
 use crate::shards::host::{Host, unconfirmed};
+use crate::shards::ownership::{Card, Ownership, Seat, Stage};
 
 /// A member watches the predecessor for some seconds before it answers.
 pub(super) const ADMISSION_TIME_MAX: Duration = Duration::from_secs(15);

@@ -149,10 +149,10 @@ mod tests {
     use kv_store::{Index, Outcome};
 
     use super::*;
-    use crate::backend::testing::TestBackend;
     use crate::command::tests::{converse, node, until};
-    use crate::options::{NodeOptions, ShardOptions};
-    use crate::ownership::Ownership;
+    use crate::node::options::{NodeOptions, ShardOptions};
+    use crate::replication::backend::testing::TestBackend;
+    use crate::shards::ownership::Ownership;
 
     #[tokio::test]
     async fn a_node_that_has_checked_in_serves_the_slots_that_it_has_replayed() {

@@ -5,10 +5,10 @@ use kv_store::unstable::Slots;
 use tracing::{info, warn};
 
 use super::survey::Survey;
-use crate::ownership::{CONTESTED, Claims, Incoming, Outgoing, Ownership, Phase, Seat, Stage};
 use crate::shards::calls::Failure;
 use crate::shards::common::inheritance::{Heir, inherit};
 use crate::shards::host::Host;
+use crate::shards::ownership::{CONTESTED, Claims, Incoming, Outgoing, Ownership, Phase, Seat, Stage};
 
 pub(in crate::shards) async fn confirm(host: &dyn Host, own: &Ownership) -> Result<(), Failure> {
     let raft = host.raft()?;
@@ -107,8 +107,8 @@ fn held(backup: &Ownership) -> Claims {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ownership::{Roster, Warning};
     use crate::shards::calls::Standing;
+    use crate::shards::ownership::{Roster, Warning};
 
     fn slot() -> Slots {
         "7".parse().expect("valid")

@@ -14,10 +14,10 @@ use tracing::info;
 use super::admission;
 use super::greeting::{Answers, Found};
 use super::joining::resume_slots;
-use crate::ownership::{Card, Claims, Ownership, Roster, Seat, Stage};
 use crate::shards::calls::{Failure, Standing};
 use crate::shards::directory::{self, registered};
 use crate::shards::host::{Host, starting};
+use crate::shards::ownership::{Card, Claims, Ownership, Roster, Seat, Stage};
 
 /// The holder of the seat of a shard that was not restored with the others. No Raft cluster has
 /// this id, so the empty shard counts as lost.

@@ -16,13 +16,13 @@ use tracing::{debug, warn};
 
 use super::greeting::greet;
 use super::{rivals, seats, unidentified};
-use crate::ownership::{CONTESTED, Card, Claims, Ownership, Roster, Seat, Stage, Warning};
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Failure, Reply, Request};
 use crate::shards::common::patience::Patience;
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host, unconfirmed};
 use crate::shards::moves::target::describe;
+use crate::shards::ownership::{CONTESTED, Card, Claims, Ownership, Roster, Seat, Stage, Warning};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const TURN_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,9 +2,9 @@
 
 use futures::future::join_all;
 
-use crate::ownership::{Card, Ownership, Stage};
 use crate::shards::calls::{Answer, Failure, Greeting, Reply, Request, Standing, Verdict};
 use crate::shards::host::{CALL_TIME_MAX, Expected, Host, Route, starting};
+use crate::shards::ownership::{Card, Ownership, Stage};
 
 /// The nodes that have answered at some addresses.
 #[derive(Default)]

@@ -8,11 +8,11 @@ use tracing::{info, warn};
 use super::admission::ask_for_seat;
 use super::greeting::{Found, greet};
 use super::{founding, unidentified};
-use crate::ownership::{Card, Ownership, Stage, Waiting};
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Failure, Verdict};
 use crate::shards::common::inheritance::{Heir, inherit};
 use crate::shards::host::{Host, starting};
+use crate::shards::ownership::{Card, Ownership, Stage, Waiting};
 
 /// What a node has seen while its shard has no seat.
 #[derive(Default)]

@@ -31,9 +31,9 @@
 //! | [`check_in`] | a node asks the other shards before it serves |
 //! | [`unidentified`] | a cluster that release 0.1.3 has founded gets its id |
 //!
-//! [`Roster`]: crate::ownership::Roster
-//! [`Claims`]: crate::ownership::Claims
-//! [`Stage`]: crate::ownership::Stage
+//! [`Roster`]: crate::shards::ownership::Roster
+//! [`Claims`]: crate::shards::ownership::Claims
+//! [`Stage`]: crate::shards::ownership::Stage
 
 pub(crate) mod admission;
 pub(crate) mod check_in;

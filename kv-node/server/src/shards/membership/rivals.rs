@@ -15,10 +15,10 @@ use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use super::greeting::{Found, greet_as};
-use crate::ownership::{CONTESTED, Card, Claims, Ownership, Roster, Stage};
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Failure, Request};
 use crate::shards::host::{CALL_TIME_MAX, Host};
+use crate::shards::ownership::{CONTESTED, Card, Claims, Ownership, Roster, Stage};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 

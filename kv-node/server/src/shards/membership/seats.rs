@@ -13,11 +13,11 @@ use super::admission::ADMISSION_TIME_MAX;
 use super::gossip::{look_at, tell_all};
 use super::greeting::{Found, greet};
 use super::unidentified::set_in_directory;
-use crate::ownership::{Card, Ownership, Roster, Seat, Stage};
 use crate::shards::calls::{Failure, Request};
 use crate::shards::directory::registered;
 use crate::shards::host::{Host, starting, unconfirmed};
 use crate::shards::names;
+use crate::shards::ownership::{Card, Ownership, Roster, Seat, Stage};
 
 /// A shard counts as silent after so many greetings, with a pause between them. A node that
 /// restarts at once does not.

@@ -13,9 +13,9 @@ use tracing::warn;
 
 use super::admission;
 use super::greeting::Found;
-use crate::ownership::{Card, Roster, Seat, Stage};
 use crate::shards::calls::Failure;
 use crate::shards::host::Host;
+use crate::shards::ownership::{Card, Roster, Seat, Stage};
 
 /// A stranger is forgotten after this time. One that still runs is met again much sooner.
 const REMEMBERED_TIME: Duration = Duration::from_secs(10);

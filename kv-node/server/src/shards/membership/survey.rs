@@ -8,10 +8,10 @@ use kv_store::unstable::Slots;
 
 use super::gossip::{introduce, learn};
 use super::greeting::{greet, silent};
-use crate::ownership::{Claims, Ownership, Stage};
 use crate::shards::calls::{Answer, Failure, Request, Standing};
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host, starting};
+use crate::shards::ownership::{Claims, Ownership, Stage};
 
 /// How often a survey asks all shards before it gives up for now.
 const PASSES_COUNT_MAX: usize = 5;

@@ -17,12 +17,12 @@ use super::greeting::{Answers, Found, greet};
 use super::joining;
 use super::seats::check_empty;
 use super::survey::{Survey, describe};
-use crate::ownership::{Claims, Ownership, Seat, Stage};
 use crate::shards::calls::{Failure, Standing};
 use crate::shards::common;
 use crate::shards::common::inheritance::{Heir, inherit};
 use crate::shards::directory::{self, registered};
 use crate::shards::host::{Host, starting};
+use crate::shards::ownership::{Claims, Ownership, Seat, Stage};
 
 /// Makes a new or restored shard live.
 pub(super) async fn confirm(host: &dyn Host, stored: &Ownership) -> Result<(), Failure> {

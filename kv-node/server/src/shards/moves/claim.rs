@@ -3,10 +3,10 @@
 use kv_store::ReadView;
 use kv_store::unstable::Slots;
 
-use crate::ownership::Ownership;
 use crate::shards::calls::Failure;
 use crate::shards::host::Host;
 use crate::shards::membership::survey::Survey;
+use crate::shards::ownership::Ownership;
 
 /// Takes the wanted slots, unless another shard has or wants any of them.
 pub(in crate::shards) async fn take_wanted(host: &dyn Host, own: &Ownership) -> Result<(), Failure> {

@@ -1,5 +1,5 @@
 //! How slots move to another shard. Each shard's leader does this work, and keeps all that matters
-//! in [`Ownership`](crate::ownership::Ownership). So the next leader can go on at any step.
+//! in [`Ownership`](crate::shards::ownership::Ownership). So the next leader can go on at any step.
 //!
 //! ```text
 //! source                                   target

@@ -5,12 +5,12 @@ use kv_store::memory::KEY_OVERHEAD_BYTES;
 use kv_store::unstable::{SLOTS_COUNT, Slots, slot_of};
 use kv_store::{ReadView, Space};
 
-use crate::ownership::{CONTESTED, Outgoing, Ownership, Phase};
 use crate::shards::calls::Failure;
 use crate::shards::directory::registered;
 use crate::shards::growth::{check_databases, discard_databases};
 use crate::shards::host::Host;
 use crate::shards::membership::seats::check_member;
+use crate::shards::ownership::{CONTESTED, Outgoing, Ownership, Phase};
 
 pub(super) const IMPORTING: &str = "slots cannot move until the import has ended";
 

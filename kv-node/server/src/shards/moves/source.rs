@@ -14,12 +14,12 @@ use super::progress::{Progress, Step};
 use super::transfer::{PAGE_BYTES_MAX, Transfer, WORK_TIME_MAX};
 use crate::blocking::parking::PROXIED_TIME_MAX;
 use crate::clients::tickets::{AT_LEAST_ONCE, AT_MOST_ONCE, THROUGH_PROXY};
-use crate::ownership::{Claims, Incoming, Outgoing, Ownership, Phase};
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Attempt, Failure, Request};
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host};
 use crate::shards::membership::survey::Survey;
+use crate::shards::ownership::{Claims, Incoming, Outgoing, Ownership, Phase};
 
 /// The pause while it waits for the target, for the rate limit, or for a parked pop.
 const WAIT_PAUSE: Duration = Duration::from_millis(20);

@@ -12,13 +12,13 @@ use tracing::{info, warn};
 use super::digest;
 use super::orders::{IMPORTING, is_importing};
 use super::transfer::LOSS_MS_MAX;
-use crate::ownership::{Claims, Incoming, Ownership};
 use crate::planted::{self, Mistake};
 use crate::shards::calls::{Answer, Attempt, Failure, Message, Reply, Request, Standing};
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host, starting};
 use crate::shards::membership::seats::check_member;
 use crate::shards::membership::survey::Survey;
+use crate::shards::ownership::{Claims, Incoming, Ownership};
 
 /// A page of a comparison ends after so many stored keys, or bytes of those that move.
 const PAGE_KEYS_MAX: usize = 2048;

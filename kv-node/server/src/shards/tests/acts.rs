@@ -13,13 +13,13 @@ use super::ledger::{Item, Ledger, tag_slots};
 use super::operator::until;
 use super::process::{Disk, Process, Purpose};
 use super::world::{Addresses, World, options_of};
-use crate::ownership::{Ownership, Stage};
 use crate::replication::settings::IDLE_TIMEOUT;
 use crate::shards::calls::Failure;
 use crate::shards::growth;
 use crate::shards::host::Host;
 use crate::shards::membership::{admission, seats};
 use crate::shards::moves::orders;
+use crate::shards::ownership::{Ownership, Stage};
 
 const MACHINES_COUNT: usize = 6;
 const SHARDS_COUNT_MAX: u64 = 3;

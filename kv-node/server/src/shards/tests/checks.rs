@@ -18,12 +18,12 @@ use tokio::time::sleep;
 
 use super::process::{Process, Purpose};
 use super::world::World;
-use crate::auth::users;
-use crate::ownership::SlotState;
 use crate::replication::settings::IDLE_TIMEOUT;
 use crate::shards::calls::Request;
 use crate::shards::common::change::Change;
 use crate::shards::host::Host;
+use crate::shards::ownership::SlotState;
+use crate::users::acl;
 
 const KEYS_COUNT: u64 = 12;
 
@@ -169,7 +169,7 @@ pub(super) async fn change_setting(process: &Process, value: u64) -> bool {
 
         // A user comes and goes with it, so that equal values get different stamps.
         let users = if value.ends_with(['0', '2', '4', '6', '8']) { "1\nuser ada 0 on" } else { "1" };
-        let op = Op::SetSetting { name: users::SETTING, value: Some(users.as_bytes()), is_rule: true };
+        let op = Op::SetSetting { name: acl::SETTING, value: Some(users.as_bytes()), is_rule: true };
         process.apply(&op.encode().expect("valid"), process.local().rules());
     };
     change_on_all_shards(process, change).await

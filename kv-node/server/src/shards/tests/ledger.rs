@@ -16,10 +16,10 @@ use super::acts::{Machine, Mode};
 use super::checks::change_on_all_shards;
 use super::process::Process;
 use super::world::World;
-use crate::auth::users::{self, Lines, Users};
-use crate::ownership::{Ownership, Roster, Seat, SlotState, Stage};
 use crate::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT};
 use crate::shards::host::Host;
+use crate::shards::ownership::{Ownership, Roster, Seat, SlotState, Stage};
+use crate::users::acl::{self, Lines, Users};
 
 /// The hash tags of all keys. Each half of the slots has two.
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
@@ -86,16 +86,16 @@ impl Item {
             Item::User(name) => {
                 let mut all = users_of(&state);
                 all.0.insert(name.into(), (Index::ZERO, value.clone()));
-                (users::SETTING, all.encode())
+                (acl::SETTING, all.encode())
             }
         };
-        let op = Op::SetSetting { name, value: Some(&text), is_rule: name == users::SETTING };
+        let op = Op::SetSetting { name, value: Some(&text), is_rule: name == acl::SETTING };
         process.apply(&op.encode().expect("valid"), state.rules());
     }
 }
 
 fn users_of(state: &ReadView) -> Lines {
-    let text = state.setting(users::SETTING).cloned().unwrap_or_else(|| Users::default().encode().into());
+    let text = state.setting(acl::SETTING).cloned().unwrap_or_else(|| Users::default().encode().into());
     Lines::decode(&text).expect("valid")
 }
 

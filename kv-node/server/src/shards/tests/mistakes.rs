@@ -13,10 +13,10 @@ use super::checks::{Loss, change_setting};
 use super::operator::{add, await_stage, move_a_slot, move_until_gone, new_addresses, other_than, shards, until};
 use super::process::{Disk, Process, Purpose};
 use super::world::World;
-use crate::ownership::Stage;
 use crate::shards::host::Host;
 use crate::shards::membership::{admission, seats};
 use crate::shards::moves::orders;
+use crate::shards::ownership::Stage;
 
 /// Long enough for a shard to do what it must not.
 const OBSERVATION_TIME: Duration = Duration::from_secs(5);

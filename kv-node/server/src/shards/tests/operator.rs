@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep};
 use super::checks::{self, Loss, keys, setting_of};
 use super::process::{Process, Purpose};
 use super::world::{Addresses, World};
-use crate::ownership::Stage;
 use crate::shards::calls::Failure;
 use crate::shards::host::Host;
 use crate::shards::membership::seats;
 use crate::shards::moves::orders;
+use crate::shards::ownership::Stage;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -6,8 +6,8 @@ use super::operator::{await_stage, new_addresses};
 use super::process::Purpose;
 use super::simulate_scenario;
 use super::world::World;
-use crate::ownership::Stage;
 use crate::shards::host::CALL_TIME_MAX;
+use crate::shards::ownership::Stage;
 
 const SHARDS_COUNT: u64 = 12;
 

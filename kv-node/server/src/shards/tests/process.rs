@@ -18,12 +18,12 @@ use tokio::time::{sleep, timeout};
 
 use super::checks;
 use super::world::World;
-use crate::options::ShardOptions;
-use crate::ownership::{Card, Ownership, Stage};
+use crate::node::options::ShardOptions;
 use crate::shards::answer::answer;
 use crate::shards::calls::{Answer, Failure, Greeting, Message, Reply, Request};
 use crate::shards::host::{Changes, Host, Memory, Route};
 use crate::shards::membership::answer_greeting;
+use crate::shards::ownership::{Card, Ownership, Stage};
 
 /// The data directories of a shard.
 pub(super) struct Disk {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::checks::Expectations;
 use super::process::{Disk, Process, Purpose};
-use crate::options::ShardOptions;
+use crate::node::options::ShardOptions;
 use crate::shards::steward::Steward;
 
 /// How often each thing has happened.

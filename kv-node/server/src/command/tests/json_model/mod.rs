@@ -19,8 +19,8 @@ use self::commands::{Reply, bulk, inspect, put, update};
 use self::paths::{Path, index};
 use self::values::{children, pick, text};
 use super::{Connected, node};
-use crate::backend::testing::TestBackend;
-use crate::options::NodeOptions;
+use crate::node::options::NodeOptions;
+use crate::replication::backend::testing::TestBackend;
 
 const SEEDS_COUNT: u64 = 2;
 const STEPS_COUNT: usize = 300;

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::node::Node;
 use super::world::{SHARDS_COUNT, World};
-use crate::ownership::SlotState;
 use crate::shards::host::Host;
+use crate::shards::ownership::SlotState;
 
 /// With so many elements, a queue is sent as its edits.
 const LONG_QUEUE: u64 = 400;

@@ -30,9 +30,9 @@ use tokio::time::{Instant, sleep};
 use self::node::{LATE_MS_MAX, Node};
 use self::world::{Counts, SHARDS_COUNT, World};
 use super::orders;
-use crate::ownership::Ownership;
 use crate::planted::{Mistake, PLANTED};
 use crate::shards::host::Host;
+use crate::shards::ownership::Ownership;
 
 /// Unoptimized, a seed takes ten seconds or more. In this one, calls have mishaps.
 const DEFAULT_SEED: u64 = 5;

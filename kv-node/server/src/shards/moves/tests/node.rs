@@ -17,11 +17,11 @@ use tokio::time::{sleep, timeout};
 
 use super::workload::{Counters, under_rules};
 use super::world::{SHARDS_COUNT, Shard, World};
-use crate::options::ShardOptions;
-use crate::ownership::Card;
+use crate::node::options::ShardOptions;
 use crate::shards::answer::answer;
 use crate::shards::calls::{Answer, Failure, Greeting, Message, Reply, Request};
 use crate::shards::host::{CALL_TIME_MAX, Changes, Host, Memory, Route};
+use crate::shards::ownership::Card;
 use crate::shards::steward::Steward;
 
 /// A call arrives within this time, or never.

@@ -15,8 +15,8 @@ use super::world::World;
 use super::{calm_source, number, order_move, settle, simulate};
 use crate::blocking::parking::PROXIED_TIME_MAX;
 use crate::clients::tickets::{AT_MOST_ONCE, THROUGH_PROXY};
-use crate::ownership::Ownership;
 use crate::shards::host::Host;
+use crate::shards::ownership::Ownership;
 
 /// Parks the first of two elements under this name, and orders the move of their key.
 async fn begin_move(world: &Arc<World>, name: &[u8]) -> (Node, Vec<u8>) {

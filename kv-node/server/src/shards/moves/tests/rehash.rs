@@ -13,10 +13,10 @@ use tokio::time::sleep;
 use super::clients::{Answer, write};
 use super::world::World;
 use super::{calm_source, number, settle, simulate};
-use crate::ownership::Ownership;
 use crate::shards::calls::{Attempt, Failure, Message, Request};
 use crate::shards::host::Host;
 use crate::shards::moves::{orders, target};
+use crate::shards::ownership::Ownership;
 
 const MEMBERS_COUNT: u64 = 300;
 

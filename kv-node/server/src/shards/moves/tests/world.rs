@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::node::{Kept, Node};
 use super::workload::Counters;
-use crate::ownership::{Outgoing, Ownership};
+use crate::shards::ownership::{Outgoing, Ownership};
 
 pub(super) const SHARDS_COUNT: u64 = 3;
 

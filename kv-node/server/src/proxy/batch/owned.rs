@@ -1,0 +1,81 @@
+//! What a batch adds to the ops of a proxy's client, so that a later leader can make their replies.
+
+use bytes::Bytes;
+use kv_repl::unstable::Ownership;
+
+use super::label::{self, Label};
+use crate::command::spec::{Flags, Handling, Request};
+use crate::jobs::Passenger;
+use crate::node::client::{Client, Planning};
+use crate::planted::{self, Mistake};
+use crate::proxy::attachment::Attachment;
+use crate::proxy::planning::{Choices, Pinned};
+use crate::session::batch::{Batch, Step};
+
+impl Batch<'_> {
+    /// The client's attachment, if the ops of this batch are owned by it. An administrative command
+    /// is a batch of its own, and is not resumed.
+    pub(crate) fn owner<'c>(&self, client: &'c Client) -> Option<&'c Attachment> {
+        let is_resumed = || !matches!(self.requests, [only] if only.get().has_flag(Flags::ADMIN));
+        client.attachment().filter(|_| is_resumed())
+    }
+
+    /// The ownership of each of these ops, which are those of the next steps.
+    pub(crate) fn ownerships(&self, client: &Client, owner: &Attachment, ops: &[Bytes]) -> Vec<Ownership> {
+        let term = match client.node.backend.replica() {
+            Some(replica) if planted::is(Mistake::OpTakesPresentTerm) => replica.summary().term,
+            _ => owner.term,
+        };
+        let first = owner.first_request() + self.done as u64;
+        let records = self.records[self.done..].iter().zip(&self.requests[self.done..]);
+        let pending = (0u16..).zip(records).filter(|(_, (record, _))| record.is_pending());
+
+        let mut ownerships = Vec::with_capacity(ops.len());
+        for (op, (position, (record, request))) in ops.iter().zip(pending) {
+            let choices = if let Some(Step::Write(write)) = &record.step { write.choices } else { Choices::default() };
+            let transaction = record.executed.as_ref().map(|executed| &executed.transaction);
+            let label = Label {
+                salt: owner.salt,
+                digest: label::digest(owner.salt, client, request.get(), transaction),
+                shape: choices.shape(op),
+                receivers_count: choices.receivers_count.unwrap_or(0),
+            };
+
+            let mut ownership = Ownership { term, owner: owner.id, first, position, label: label.encode() };
+            if planted::is(Mistake::OutcomesReplacedByRequest) {
+                (ownership.first, ownership.position) = (first + u64::from(position), 0);
+            }
+            ownerships.push(ownership);
+        }
+        ownerships
+    }
+
+    /// How to handle the next request of a proxy's client, which has not run yet.
+    ///
+    /// A read of a large collection cannot be logged for such a client. By itself, it would cost a
+    /// barrier and an acknowledgment before the write behind it. A job takes it along instead.
+    pub(crate) fn planning_for(&self, client: &Client, request: Request<'_>) -> Planning {
+        let may_write = match &client.transaction {
+            Some(transaction) => transaction.writes && request.has_handling(Handling::RUNS_QUEUED),
+            None => request.has_flag(Flags::WRITE),
+        };
+        if !may_write {
+            return Planning::Usual;
+        }
+
+        let pending = self.records[self.done..].iter().zip(&self.requests[self.done..]).rev();
+        for (record, earlier) in pending.take(Passenger::COUNT_MAX) {
+            match &record.step {
+                Some(Step::Read(read, _)) if !read.is_on_strings() => {
+                    let keys = read.keys(earlier.get()).unwrap_or_default();
+                    if !Pinned::default().add(read, &keys, &client.node) {
+                        return Planning::AsJob;
+                    }
+                }
+                Some(Step::Read(..)) | None => {}
+                Some(_) => break,
+            }
+        }
+        Planning::Usual
+    }
+}
