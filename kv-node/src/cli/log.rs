@@ -25,15 +25,6 @@ const PARTS: [&str; 5] = ["tokio", "mio", "rustls", "tracing", "log"];
 /// `KV_LOG`, `kv_node` stands for the whole server, however it is divided into crates.
 const ALIASES: [(&str, &str); 3] =
     [("kv_node::archive", "kv_node_archive"), ("kv_node::script", "kv_node_lua"), ("kv_node", "kv_server")];
-/// Paths that stand for several modules at the top of `kv_server`. In `KV_LOG`, each of these
-/// modules can also be named below its group.
-const GROUPS: [(&str, &str); 2] = [
-    ("kv_server::server", "session"),
-    (
-        "kv_server::node",
-        "access blocking clients eviction export indexes jobs ownership pubsub replication sentinel shards status",
-    ),
-];
 
 /// Why the log cannot be started.
 #[derive(Debug, Error)]
@@ -91,7 +82,6 @@ fn filter(value: &OsStr) -> Result<EnvFilter, LogError> {
     let mut all = vec![LEVEL_DEFAULT.to_owned()];
     all.extend(directives.iter().filter_map(|directive| resolve_alias(directive)));
     all.extend(directives);
-    let all = [resolve_groups(&all), all].concat();
     EnvFilter::try_new(all.join(",")).map_err(|_| wrong(text))
 }
 
@@ -99,25 +89,6 @@ fn filter(value: &OsStr) -> Result<EnvFilter, LogError> {
 /// `kv_node` itself also covers `kv_node_archive` and `kv_node_lua`.
 fn resolve_alias(directive: &str) -> Option<String> {
     ALIASES.iter().find_map(|(alias, name)| Some(format!("{name}{}", directive.strip_prefix(alias)?)))
-}
-
-/// The directives for the modules of [`GROUPS`] that these directives mean. One for a whole group
-/// comes first, so that one for a module overrides it.
-fn resolve_groups(directives: &[String]) -> Vec<String> {
-    let mut for_groups = Vec::new();
-    let mut for_modules = Vec::new();
-    for (group, modules) in GROUPS {
-        for rest in directives.iter().filter_map(|directive| directive.strip_prefix(group)) {
-            match rest.strip_prefix("::") {
-                Some(path) if modules.split(' ').any(|module| path.starts_with(module)) => {
-                    for_modules.push(format!("kv_server::{path}"));
-                }
-                Some(_) => {}
-                None => for_groups.extend(modules.split(' ').map(|module| format!("kv_server::{module}{rest}"))),
-            }
-        }
-    }
-    [for_groups, for_modules].concat()
 }
 
 /// Splits at commas, except within braces, where they separate the fields of a span.
@@ -212,12 +183,9 @@ mod tests {
             ("kv_node::archive=debug,kv_node=warn", "archive"),
             ("kv_node::archive::writer=debug", "archive"),
             ("kv_node::archive::reader=debug", ""),
-            ("debug,kv_node::server=warn", "cli node archive lua repl"),
-            ("kv_node::server::session=debug,kv_node=warn", "session"),
-            ("kv_server::node=debug", "node"),
-            ("kv_server::node::shards=debug,kv_server::node=warn", "node"),
-            ("kv_server::shards=debug,kv_server::node=warn", "node"),
-            ("kv_server::node::access=debug", ""),
+            ("debug,kv_node::session=warn", "cli node archive lua repl"),
+            ("kv_node::session=debug,kv_node=warn", "session"),
+            ("kv_node::shards=debug", "node"),
             ("kv_server=debug,kv_node=warn", "session node"),
         ] {
             assert_eq!(debugged(value), expected, "{value:?}");
