@@ -220,9 +220,10 @@ const LAYERS: [(&str, &str); 3] = [
         "system planted replication/backend command/spec users/acl+users/passwords+users/tls monitor node/options \
          node/calls node/process shards/ownership replication+node/startup+proxy/recall+proxy/succession \
          memory/headroom proxy/registry clients+proxy/attachment users jobs command/search/indexes \
-         pubsub+proxy/messages blocking memory/eviction monitor/sentinel shards export \
-         node+monitor/status+node/startup/bootstrap+node/startup/edited_options memory command+proxy/planning jobs/executor \
-         node/assemble session+proxy server monitor/http embedded testing simulated unstable",
+         pubsub+proxy/messages blocking memory/eviction monitor/sentinel shards export monitor/history \
+         monitor/board node node/startup/bootstrap+node/startup/edited_options memory monitor/status node/answers \
+         command+proxy/planning jobs/executor node/assemble session+proxy server monitor/http \
+         embedded testing simulated unstable",
     ),
 ];
 

@@ -49,7 +49,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::monitor::http;
-use crate::monitor::status::history;
+use crate::monitor::status::sampling;
 use crate::node::Node;
 use crate::node::options::{About, NodeOptions};
 use crate::replication::backend::embedded::Embedded;
@@ -244,7 +244,7 @@ pub(crate) async fn start(
     if let Some(listener) = monitors {
         let monitoring = stop.clone().run_until_cancelled_owned(http::run(listener, Arc::clone(&node)));
         listening.push(tasks.spawn(monitoring.map(drop)));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(history::record(node)).map(drop));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(sampling::record(node)).map(drop));
     }
     tasks.spawn(follow(store.for_background().into(), embedded, stop.clone()));
     Ok(Server { address, http_address, stop, tasks, listening, _served: served, _store: store.clone() })

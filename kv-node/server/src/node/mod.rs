@@ -1,38 +1,23 @@
 //! A node: the services that its client connections share.
 //!
 //! Each service holds the services that it uses, and none holds the [`Node`], which only puts them
-//! together. `tests/tidy/layers.rs` keeps them in this order:
-//!
-//! | service | uses |
-//! |---|---|
-//! | `replication` | the backend |
-//! | `clients` | replication |
-//! | `access` | replication, clients |
-//! | `jobs`, `indexes` | replication |
-//! | `pubsub`, `blocking`, `eviction` | replication, access, clients |
-//! | `sentinel`, `shards` | replication, access, Pub/Sub, indexes |
-//! | `export` | the store |
-//!
-//! Above them, a [`client`] has the whole node, and `status` reports on all of it.
+//! together. `tests/tidy/layers.rs` keeps them in order. Above them, a [`client`] has the whole
+//! node, and its status reports on all of it.
 
-pub(crate) mod assemble;
+mod answers;
+mod assemble;
 pub(crate) mod calls;
 pub(crate) mod client;
 pub(crate) mod options;
 pub(crate) mod process;
 pub(crate) mod startup;
 
-use std::io;
-use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
-use futures::FutureExt;
 use kv_node_archive::Turns;
 use kv_node_lua::{KillSwitch, Limits, ScriptCache};
 use kv_node_resp::{Frame, FrameExt};
-use kv_repl::unstable::ReplicatedStoreExt;
 use tokio::sync::Semaphore;
 
 use crate::blocking::parking::Parking;
@@ -42,7 +27,6 @@ use crate::clients::buffers::Buffers;
 use crate::clients::connections::Connections;
 use crate::clients::crowd::Crowd;
 use crate::clients::cursors::Cursors;
-use crate::clients::list::own_lines;
 use crate::clients::monitors::Monitors;
 use crate::clients::pause::Pause;
 use crate::clients::places::Places;
@@ -51,25 +35,23 @@ use crate::clients::threads::Threads;
 use crate::command::search::indexes::Indexes;
 use crate::command::spec::Catalog;
 use crate::export::Replicas;
-use crate::export::backups::BACKUPS_COUNT_MAX;
 use crate::jobs::{Jobs, Orders};
 use crate::memory::eviction::Eviction;
+use crate::monitor::board::Board;
 use crate::monitor::counters::Counters;
+use crate::monitor::files::Files;
+use crate::monitor::history::History;
+use crate::monitor::incidents::Incidents;
 use crate::monitor::latencies::Latencies;
 use crate::monitor::sentinel::Sentinel;
 use crate::monitor::slow::Slow;
-use crate::monitor::status::board::Board;
-use crate::monitor::status::conditions::Incidents;
-use crate::monitor::status::files::Files;
-use crate::monitor::status::history::History;
-use crate::monitor::status::overview;
 use crate::node::options::{About, FollowerMode, NodeOptions, split_address};
 use crate::node::process::Process;
 use crate::proxy::attachment::Attachments;
 use crate::proxy::registry::Proxies;
 use crate::pubsub::PubSub;
 use crate::replication::Replication;
-use crate::replication::backend::{Backend, kept_messages_bytes_max, wall_clock_ms};
+use crate::replication::backend::Backend;
 use crate::shards::Shards;
 use crate::shards::map::Shard;
 use crate::shards::ownership::{Ownership, Stage};
@@ -141,7 +123,7 @@ pub struct Node {
     pub(crate) counters: Arc<Counters>,
     pub(crate) slow: Slow,
     pub(crate) latencies: Latencies,
-    /// The recent figures of this node, if a task [records](status::history::record) them.
+    /// The recent figures of this node, if a task [records](crate::monitor::status::sampling::record) them.
     pub(crate) history: History,
     /// The figures of this node's shard, which the same task records.
     pub(crate) board: Board,
@@ -157,86 +139,6 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node on `backend` with these commands. Its first job calls `start_executor`.
-    pub(crate) fn assemble(
-        backend: Arc<dyn Backend>,
-        about: About,
-        options: NodeOptions,
-        catalog: &'static Catalog,
-        start_executor: impl Fn(Executor) -> io::Result<()> + Send + Sync + 'static,
-    ) -> Arc<Node> {
-        let connections = Arc::<Connections>::default();
-        let counters = Arc::<Counters>::default();
-        let presence = Presence::default();
-        let replication = Arc::new(Replication::new(backend.clone(), &options));
-        let access = Arc::new(Access::new(replication.clone(), connections.clone(), catalog, &options));
-        let pubsub = Arc::new(PubSub::new(replication.clone(), access.clone(), connections.clone(), presence.clone()));
-        let indexes = Arc::new(Indexes::new(replication.clone(), &options));
-        let client_address = options.advertised_address.as_ref().unwrap_or(&about.client_address).clone();
-        let limits = Limits { time_max: options.script_time_max, memory_bytes_max: options.request_bytes_max };
-        let node = Arc::new_cyclic(|me: &Weak<Node>| {
-            let me = me.clone();
-            let start_executor =
-                Box::new(move |orders, switch| start_executor(Executor { node: me.clone(), orders, switch, limits }));
-            Node {
-                jobs: Jobs::new(replication.clone(), counters.clone(), start_executor),
-                waiters: Waiters::new(replication.clone(), presence.clone()),
-                parking: Parking::new(replication.clone(), access.clone(), connections.clone(), options.parks_pops),
-                eviction: Arc::new(Eviction::new(replication.clone(), access.clone())),
-                sentinel: Sentinel::new(replication.clone(), pubsub.clone(), &options, client_address),
-                shards: options.shard.clone().map(|shard| {
-                    Arc::new(Shards::new(shard, replication.clone(), access.clone(), pubsub.clone(), indexes.clone()))
-                }),
-                replicas: Replicas::default(),
-                scripts: ScriptCache::default(),
-                turns: Arc::default(),
-                attachments: Attachments::default(),
-                proxies: Proxies::default(),
-                buffers: Arc::new(Buffers::new(connections.clone(), &options)),
-                monitors: Arc::new(Monitors::new(connections.clone(), access.users_fetcher())),
-                pause: Pause::default(),
-                crowd: Crowd::new(),
-                threads: Threads::new(),
-                cursors: Cursors::default(),
-                aggregations: Aggregations::new(options.request_bytes_max),
-                places: Places::new(&options),
-                backup_permits: Arc::new(Semaphore::new(BACKUPS_COUNT_MAX)),
-                slow: Slow::default(),
-                latencies: Latencies::new(catalog.by_number().len()),
-                history: History::default(),
-                board: Board::default(),
-                incidents: Incidents::default(),
-                files: Files::of(&about.dir),
-                process: Process::default(),
-                is_stopping: AtomicBool::new(false),
-                started_at_ms: wall_clock_ms(),
-                background: tokio::sync::Mutex::default(),
-                backend,
-                about,
-                options,
-                catalog,
-                replication,
-                access,
-                pubsub,
-                indexes,
-                presence,
-                connections,
-                counters,
-            }
-        });
-        if let Some(store) = node.replication.store() {
-            store.keep_messages(kept_messages_bytes_max());
-        }
-        let me = Arc::downgrade(&node);
-        node.backend.serve_calls(Box::new(move |request| match me.upgrade() {
-            Some(node) => {
-                async move { node.threads.gate.pass(pin!(Arc::clone(&node).answer_call(request))).await }.boxed()
-            }
-            None => std::future::ready(Bytes::new()).boxed(),
-        }));
-        node
-    }
-
     /// Runs the background work of all services. Never returns.
     pub(crate) async fn serve_in_background(self: Arc<Node>) {
         let _alone = self.background.lock().await;
@@ -292,57 +194,6 @@ impl Node {
             // The reply is as the leader has encoded it.
             _ if reply.is_array() => commands.iter().for_each(|command| self.latencies.add_nested(*command)),
             _ => {}
-        }
-    }
-
-    /// Hands the call of another node to its service.
-    async fn answer_call(self: Arc<Node>, request: Bytes) -> Bytes {
-        match &request[..] {
-            [calls::KILL_SCRIPT] => self.jobs.answer_kill(),
-            [calls::LOG_POSITIONS] => self.replication.answer_about_logs().await,
-            [calls::OVERVIEW] => overview::answer_call(&self).await,
-            [calls::FIGURES] => self.board.answer_call(),
-            [calls::CURSOR, cursor @ ..] => self.cursors.answer_call(cursor).unwrap_or_default(),
-            [calls::PRESENCE, counts @ ..] => self.presence.answer_call(counts),
-            [calls::CLIENT_LIST] => own_lines(self.catalog, &self.connections).into(),
-            [calls::CLIENT_KILL, ..] => self.access.answer_kill(request.slice(1..)).await,
-            [calls::CLOSED_ATTACHMENTS, ids @ ..] => self.access.barred.answer_notice(ids),
-            [calls::COMMITTED_BEFORE, age @ ..] => self.pubsub.timeline.answer_call(age).unwrap_or_default(),
-            [calls::KEPT_NOTES, call @ ..] => self.replication.answer_about_notes(call).await,
-            [calls::KEPT_MESSAGES, call @ ..] => self.pubsub.answer_about_messages(call).await,
-            [calls::HEALTH] => self.sentinel.answer_about_health(),
-            [calls::FIRST_VALUE, op @ ..] => self.replication.answer_about_first_value(op).await,
-            [calls::FIRST_SETTINGS] => self
-                .replication
-                .bootstrap
-                .options
-                .get()
-                .filter(|_| self.replication.is_bootstrapping())
-                .cloned()
-                .unwrap_or_default(),
-            [calls::GIVEN_OPTIONS] => self.replication.answer_about_options(),
-            [calls::DECIDE_OPTIONS] => {
-                startup::edited_options::decide(&self).await;
-                Bytes::new()
-            }
-            [calls::HEADROOM] => self.buffers.headroom.encode(),
-            [calls::FAILOVER] => self.sentinel.hand_over().await,
-            [calls::STOPPING] => {
-                self.parking.await_workers_of_stopping_member().await;
-                Bytes::new()
-            }
-            [calls::KEY_USES, hashes @ ..] => {
-                self.eviction.uses.add_remote(hashes);
-                Bytes::new()
-            }
-            [calls::PREPARE, ..] => {
-                self.replication.prepare(request.slice(1..)).await;
-                Bytes::new()
-            }
-            _ => match self.turns.answer_call(&request, || self.backend.role()) {
-                Some(answer) => answer,
-                None => self.jobs.answer_jobs(request).await,
-            },
         }
     }
 

@@ -216,7 +216,7 @@ pub mod status {
     }
 
     pub mod history {
-        pub use crate::monitor::status::history::record;
+        pub use crate::monitor::status::sampling::record;
     }
 
     pub mod import {

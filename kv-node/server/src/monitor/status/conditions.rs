@@ -15,7 +15,6 @@ use kv_repl::health::{Halt, Obstacle};
 use kv_repl::status::{PeerProblem, ReplicaStatus};
 use kv_store::Store;
 use kv_store::unstable::Slots;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
@@ -459,28 +458,6 @@ pub fn cluster_time_text(ahead_ms: i64) -> Option<String> {
     })
 }
 
-/// Turns counts of incidents into conditions that last for a while.
-#[derive(Debug, Default)]
-pub(crate) struct Incidents {
-    refusals: Growth,
-    disk: Growth,
-    memory: Growth,
-}
-
-/// The last value of a counter, and when it was last seen to grow.
-#[derive(Debug, Default)]
-struct Growth(Mutex<(u64, Option<Instant>)>);
-
-impl Growth {
-    fn has_grown(&self, count: u64, now: Instant, within: Duration) -> bool {
-        let (before, grown) = &mut *self.0.lock();
-        if count > std::mem::replace(before, count) {
-            *grown = Some(now);
-        }
-        grown.is_some_and(|at| now.duration_since(at) < within)
-    }
-}
-
 /// The conditions that the log has reported, each with the time at which it last held.
 #[derive(Debug, Default)]
 pub(super) struct Logged(BTreeMap<String, Instant>);
@@ -505,6 +482,7 @@ impl Logged {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitor::incidents::Growth;
 
     #[test]
     fn an_incident_counts_for_a_while() {

@@ -1,15 +1,13 @@
 //! The status of a node as JSON: the reply to `KV.STATUS`, which `kv-node status` and `kv-node
 //! verify` read.
 
-pub(crate) mod board;
 pub(crate) mod conditions;
-pub(crate) mod files;
 pub(crate) mod halt;
 pub(crate) mod health;
-pub(crate) mod history;
 pub(crate) mod import;
 pub(crate) mod memory;
 pub(crate) mod overview;
+pub(crate) mod sampling;
 pub(crate) mod setup;
 pub(crate) mod shard;
 mod totals;

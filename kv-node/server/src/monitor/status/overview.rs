@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::command::search::indexes::IndexStatus;
+use crate::monitor::history::{Event, Series};
 use crate::monitor::status::NodeStatus;
-use crate::monitor::status::history::{Event, Series};
 use crate::monitor::status::totals::Totals;
 use crate::monitor::status::usage::Usage;
 use crate::node::Node;

@@ -8,68 +8,24 @@
 //! only the leader knows how far a move is. So each node collects the shares of its peers. The
 //! figures change once in an interval, because every change causes a report.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use kv_repl::NodeId;
 use kv_store::unstable::ReadViewExt;
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::history::{INTERVAL, SAMPLES_MAX};
-use super::totals::counted;
 use crate::clients::counts::Clients;
+use crate::monitor::board::Share;
+use crate::monitor::history::INTERVAL;
+use crate::monitor::status::totals::counted;
 use crate::node::Node;
 use crate::node::calls;
 use crate::shards::figures::{Figures, Moving};
 
 /// How long a peer may take to send its share.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// The part of the figures that only one node knows.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Share {
-    has_archive: bool,
-    clients: Clients,
-    moving: Option<Moving>,
-}
-
-/// The latest samples of a node. It stays empty in an unsharded cluster.
-#[derive(Debug, Default)]
-pub(crate) struct Board {
-    share: Mutex<Share>,
-    figures: Mutex<Option<Figures>>,
-    /// The writes per second of all shards, oldest first.
-    total_writes_per_s: Mutex<VecDeque<u64>>,
-}
-
-impl Board {
-    /// The figures of this node's shard; `None` before the first sample.
-    pub(crate) fn figures(&self) -> Option<Figures> {
-        self.figures.lock().clone()
-    }
-
-    /// Answers another node's call for the share of this one.
-    pub(crate) fn answer_call(&self) -> Bytes {
-        serde_json::to_vec(&*self.share.lock()).map(Bytes::from).unwrap_or_default()
-    }
-
-    pub(super) fn total_writes_per_s(&self) -> Vec<u64> {
-        self.total_writes_per_s.lock().iter().copied().collect()
-    }
-
-    fn add_total(&self, writes_per_s: u64) {
-        let mut series = self.total_writes_per_s.lock();
-        if series.len() == SAMPLES_MAX {
-            series.pop_front();
-        }
-        series.push_back(writes_per_s);
-    }
-}
 
 /// Keeps the board of a node up to date. Never returns.
 pub(super) async fn record(node: &Node) {
