@@ -59,7 +59,7 @@ struct Tables {
     /// Counts the changes of `own`.
     version: u64,
     others: BTreeMap<NodeId, PeerCounts>,
-    links: BTreeMap<NodeId, Link>,
+    links: BTreeMap<NodeId, Sending>,
 }
 
 /// The counts received from a peer.
@@ -72,7 +72,7 @@ struct PeerCounts {
 
 /// The progress of sending counts to a peer.
 #[derive(Default)]
-struct Link {
+struct Sending {
     /// The number of the next call.
     number: u64,
     unsent: BTreeSet<Bytes>,
@@ -216,7 +216,7 @@ impl Presence {
             for peer in peers {
                 tables.links.entry(peer).or_insert_with(|| {
                     links.push(self.tell(replication, peer));
-                    Link::default()
+                    Sending::default()
                 });
             }
         }
@@ -240,11 +240,11 @@ impl Presence {
                 let links = &mut self.0.tables.lock().links;
                 let link = links.get_mut(&peer).expect("only this removes it");
                 match answer {
-                    Ok(Ok(answer)) if answer == ACCEPTED && link.is_unresponsive => *link = Link::default(),
+                    Ok(Ok(answer)) if answer == ACCEPTED && link.is_unresponsive => *link = Sending::default(),
                     Ok(Ok(answer)) if answer == ACCEPTED => link.known_version = version,
                     // It has forgotten the earlier calls.
-                    Ok(Ok(_)) if link.number > 1 => *link = Link::default(),
-                    _ => *link = Link { is_unresponsive: true, ..Link::default() },
+                    Ok(Ok(_)) if link.number > 1 => *link = Sending::default(),
+                    _ => *link = Sending { is_unresponsive: true, ..Sending::default() },
                 }
                 link.is_slow = called_at.elapsed() >= SLOW_TIME;
                 link.is_unresponsive

@@ -82,14 +82,14 @@ pub(crate) type Report = Box<dyn FnOnce() -> Frame + Send>;
 pub(crate) struct Write {
     /// The encoded op.
     pub(crate) op: Bytes,
-    pub(crate) reply: Reply,
+    pub(crate) reply: MakeReply,
     /// Set if its outcome shares collections with the store: the estimated cost of reading them.
     pub(crate) elements_cost: Option<usize>,
     pub(crate) choices: Choices,
 }
 
 impl Write {
-    pub(super) fn new(op: Bytes, reply: Reply) -> Write {
+    pub(super) fn new(op: Bytes, reply: MakeReply) -> Write {
         Write { op, reply, elements_cost: None, choices: Choices::default() }
     }
 }
@@ -104,7 +104,7 @@ pub(crate) struct Derive {
 pub(super) type Derived = Result<(Vec<Bytes>, Frame), CommandError>;
 
 /// Turns the outcome of an op into the reply.
-pub(crate) type Reply = Box<dyn FnOnce(Outcome) -> Frame + Send>;
+pub(crate) type MakeReply = Box<dyn FnOnce(Outcome) -> Frame + Send>;
 
 /// Where a request runs.
 pub(crate) trait Scope {

@@ -53,7 +53,7 @@ use crate::replication::errors;
 use crate::replication::staleness::Staleness;
 use crate::users::acl::Context;
 
-pub(crate) use self::action::{Action, Derive, Peer, Reply, Report, Scope, SessionAction, Write};
+pub(crate) use self::action::{Action, Derive, MakeReply, Peer, Report, Scope, SessionAction, Write};
 pub(crate) use self::function::Libraries;
 pub use self::kv::import::hold_clock;
 pub(crate) use self::kv::watch::{next_message, permitted_message};
@@ -61,7 +61,7 @@ pub(crate) use self::pubsub::{
     Subscribed, ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen, may_subscribe,
     publish_subscriptions, restore_subscriptions,
 };
-pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read, Sharing};
+pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read, SharedCollections};
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub use self::table::catalog;
 pub(crate) use self::transaction::{Executed, TransactionStep, not_allowed};

@@ -398,12 +398,12 @@ impl LoggedRead {
 /// Bounds the memory that logged reads of collections keep until their replies are made. While a
 /// collection is shared, each write copies the parts of it that it changes.
 #[derive(Default)]
-pub(crate) struct Sharing {
+pub(crate) struct SharedCollections {
     /// About how many leaves of trees may be copied.
     copies_count: u64,
 }
 
-impl Sharing {
+impl SharedCollections {
     /// About 64 MiB.
     const COPIES_COUNT_MAX: u64 = 1 << 15;
     /// What a write copies on its way to an element.
@@ -412,7 +412,7 @@ impl Sharing {
 
     pub(crate) fn add_read(&mut self, read: &Read, keys_count: usize) {
         if !read.is_on_strings() {
-            self.copies_count += Sharing::PATH_COUNT * keys_count as u64;
+            self.copies_count += SharedCollections::PATH_COUNT * keys_count as u64;
         }
     }
 
@@ -421,20 +421,21 @@ impl Sharing {
     pub(crate) fn add_write(&mut self, op: &[u8]) {
         if self.copies_count > 0 {
             let scattered_count = Op::decode(op).map_or(0, |op| op.scattered_count());
-            self.copies_count +=
-                scattered_count.min(Sharing::COPIES_COUNT_MAX / 4) + (op.len() / Sharing::LEAF_BYTES) as u64;
+            self.copies_count += scattered_count.min(SharedCollections::COPIES_COUNT_MAX / 4)
+                + (op.len() / SharedCollections::LEAF_BYTES) as u64;
         }
     }
 
     /// A write with logged reads of its own counts like them.
     pub(crate) fn add_transaction(&mut self, op: &[u8]) {
         // Its length stands for the number of its reads.
-        self.copies_count += Sharing::PATH_COUNT.max(op.len() as u64).min(Sharing::COPIES_COUNT_MAX);
+        self.copies_count +=
+            SharedCollections::PATH_COUNT.max(op.len() as u64).min(SharedCollections::COPIES_COUNT_MAX);
         self.add_write(op);
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.copies_count > Sharing::COPIES_COUNT_MAX
+        self.copies_count > SharedCollections::COPIES_COUNT_MAX
     }
 }
 

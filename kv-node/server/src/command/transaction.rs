@@ -19,7 +19,7 @@ use kv_store::{Index, Op, Outcome, Space};
 
 use super::action::SessionAction;
 use super::pubsub::Subscribed;
-use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing, TOO_MANY_ELEMENTS};
+use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, SharedCollections, TOO_MANY_ELEMENTS};
 use super::table::Command;
 use super::{Action, catalog, dispatch};
 use crate::clients::crowd::{TURN_COMMANDS_MAX, takes_turns};
@@ -270,7 +270,7 @@ struct NotLoggable;
 /// their size. So they must be far below the limit, as far as this node's state tells.
 fn measure_elements(parts: &[(Space, Part)], effects: &Effects, node: &Node) -> Result<Option<usize>, NotLoggable> {
     const MARGIN: u64 = 8;
-    let mut sharing = Sharing::default();
+    let mut sharing = SharedCollections::default();
     let mut total_cost = None;
     let mut reply_bytes = 0u64;
     for (_, part) in parts {

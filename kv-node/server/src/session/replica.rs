@@ -76,7 +76,7 @@ enum Lost {
 }
 
 /// What the parts of a connection share.
-struct Link<'a> {
+struct ReplicaConnection<'a> {
     node: &'a Node,
     login: Login,
     request: Vec<Bytes>,
@@ -102,7 +102,7 @@ pub(super) async fn serve(
     let node = Arc::clone(&client.node);
     let signal = Arc::clone(&client.connection.signal);
     let address = client.connection.endpoints.client.clone();
-    let link = match Link::open(&node, &mut client, &request).await {
+    let link = match ReplicaConnection::open(&node, &mut client, &request).await {
         Ok(link) => link,
         Err(refusal) => {
             let refusal = refusal.to_bytes(Protocol::Resp2);
@@ -142,8 +142,8 @@ fn random_id() -> String {
     std::iter::repeat_with(|| fastrand::digit(16)).take(40).collect()
 }
 
-impl<'a> Link<'a> {
-    async fn open(node: &'a Node, client: &mut Client, request: &[Bytes]) -> Result<Link<'a>, Frame> {
+impl<'a> ReplicaConnection<'a> {
+    async fn open(node: &'a Node, client: &mut Client, request: &[Bytes]) -> Result<ReplicaConnection<'a>, Frame> {
         node.backend.barrier().await.map_err(|error| errors::read_error(&node.replication, error))?;
         check_permissions(client, request).map_err(CommandError::into_frame)?;
         client.confirm_login();
@@ -158,7 +158,7 @@ impl<'a> Link<'a> {
         let loaded = Notify::new();
         let current = Notify::new();
         let address = client.connection.endpoints.client.clone();
-        Ok(Link {
+        Ok(ReplicaConnection {
             node,
             login: client.login.clone(),
             request: request.to_vec(),

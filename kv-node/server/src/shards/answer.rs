@@ -1,6 +1,6 @@
 //! Answers the calls of other shards, as far as the caller may make them.
 
-use super::calls::{Answer, Failure, Message, Reply, Request};
+use super::calls::{Answer, CallResult, Failure, Message, Request};
 use super::common;
 use super::host::{Host, starting, unconfirmed};
 use super::membership::{admission, answer_greeting, gossip, seats};
@@ -8,7 +8,7 @@ use super::moves::target;
 use crate::planted::{self, Mistake};
 use crate::shards::ownership::{Card, Ownership, Stage};
 
-pub(super) async fn answer(host: &dyn Host, caller: &Card, request: Message<Request>) -> Reply {
+pub(super) async fn answer(host: &dyn Host, caller: &Card, request: Message<Request>) -> CallResult {
     match request.head {
         Request::Greet => answer_greeting(host, caller),
         _ if !host.is_leader() => Err(Failure::NotLeader),
@@ -19,7 +19,7 @@ pub(super) async fn answer(host: &dyn Host, caller: &Card, request: Message<Requ
     }
 }
 
-async fn answer_member(host: &dyn Host, caller: &Card, request: Message<Request>) -> Reply {
+async fn answer_member(host: &dyn Host, caller: &Card, request: Message<Request>) -> CallResult {
     let own = match request.head {
         Request::Describe | Request::Probe { .. } | Request::Exchange { .. } | Request::Begin(_) => {
             host.current_ownership().await?

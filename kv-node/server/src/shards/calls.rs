@@ -270,7 +270,7 @@ pub(crate) struct Message<T> {
     pub(crate) items: Vec<Bytes>,
 }
 
-pub(crate) type Reply = Result<Message<Answer>, Failure>;
+pub(crate) type CallResult = Result<Message<Answer>, Failure>;
 
 impl<T> From<T> for Message<T> {
     fn from(head: T) -> Message<T> {

@@ -15,7 +15,7 @@ use kv_store::{Index, Outcome, ReadView};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::calls::{Failure, Greeting, Message, Reply, Request};
+use super::calls::{CallResult, Failure, Greeting, Message, Request};
 use super::common::turns::Queue;
 use super::directory;
 use super::membership::admission::Admissions;
@@ -95,7 +95,8 @@ pub(crate) trait Host: Send + Sync {
     fn greet<'a>(&'a self, address: &'a str, caller: Card) -> BoxFuture<'a, Result<Greeting, Failure>>;
 
     /// Asks the leader among the nodes that a route accepts. Others get nothing but a greeting.
-    fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration) -> BoxFuture<'a, Reply>;
+    fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration)
+    -> BoxFuture<'a, CallResult>;
 }
 
 /// What a node keeps until it exits.
@@ -214,7 +215,7 @@ impl dyn Host + '_ {
     }
 
     /// Asks the leader of another shard of this cluster.
-    pub(crate) async fn call(&self, shard: u64, request: Message<Request>, time_max: Duration) -> Reply {
+    pub(crate) async fn call(&self, shard: u64, request: Message<Request>, time_max: Duration) -> CallResult {
         let own = self.ownership().ok_or_else(starting)?;
         self.send(self.route(&own, shard), request, time_max).await
     }

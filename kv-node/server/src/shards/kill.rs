@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::Shards;
-use super::calls::{Answer, Failure, Message, Reply, Request};
+use super::calls::{Answer, CallResult, Failure, Message, Request};
 use super::common::others_in;
 use super::host::{CALL_TIME_MAX, starting};
 use crate::users::kill::{self, KillReport};
@@ -32,7 +32,7 @@ impl Shards {
     }
 
     /// Kills on this node and on the other members of its shard.
-    pub(super) async fn answer_kill(&self, options: &[Bytes]) -> Reply {
+    pub(super) async fn answer_kill(&self, options: &[Bytes]) -> CallResult {
         // Without options, a filter would match all clients.
         if options.is_empty() {
             return Err(Failure::malformed());

@@ -22,7 +22,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::Shards;
 use super::answer::{answer, check_caller};
-use super::calls::{Answer, Failure, Greeting, Message, Reply, Request};
+use super::calls::{Answer, CallResult, Failure, Greeting, Message, Request};
 use super::host::{CALL_TIME_MAX, Changes, Host, Memory, Route, starting};
 use crate::node::options::ShardOptions;
 use crate::shards::ownership::Card;
@@ -147,7 +147,7 @@ impl Shards {
     }
 
     /// Tries the nodes of a shard until one leads. A `Write` that may have arrived is not repeated.
-    async fn call_leader(&self, route: &Route<'_>, request: &Message<Request>) -> Reply {
+    async fn call_leader(&self, route: &Route<'_>, request: &Message<Request>) -> CallResult {
         let bytes = request.encode();
         let is_usable = |line: &Line| {
             let is_leader = route.addresses.first() == Some(&line.address) || !self.hears_from(route.shard);
@@ -218,7 +218,7 @@ impl Shards {
     }
 }
 
-async fn exchange(frames: &mut Frames, request: Bytes) -> io::Result<Reply> {
+async fn exchange(frames: &mut Frames, request: Bytes) -> io::Result<CallResult> {
     frames.send(request).await?;
     let answer = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??.freeze();
     let decoded = Message::<Result<Answer, Failure>>::decode(answer);
@@ -337,7 +337,12 @@ impl Host for Shards {
         })
     }
 
-    fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration) -> BoxFuture<'a, Reply> {
+    fn send<'a>(
+        &'a self,
+        route: Route<'a>,
+        request: Message<Request>,
+        time_max: Duration,
+    ) -> BoxFuture<'a, CallResult> {
         Box::pin(async move {
             let shard = route.shard;
             let reply = timeout(time_max, self.call_leader(&route, &request));

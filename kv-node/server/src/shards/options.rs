@@ -3,7 +3,7 @@
 use futures::future::join_all;
 
 use super::Shards;
-use super::calls::{Answer, Failure, Reply, Request};
+use super::calls::{Answer, CallResult, Failure, Request};
 use super::common::others_in;
 use super::host::CALL_TIME_MAX;
 use crate::node::startup::given_options::Given;
@@ -26,7 +26,7 @@ impl Shards {
         Some(all)
     }
 
-    pub(super) async fn answer_about_options(&self) -> Reply {
+    pub(super) async fn answer_about_options(&self) -> CallResult {
         let silent = || Failure::Refused("a member has not told its options".to_owned());
         Ok(Answer::Options { members: self.replication.options_of_members().await.ok_or_else(silent)? }.into())
     }

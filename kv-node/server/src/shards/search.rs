@@ -23,7 +23,7 @@ use kv_store::{Index, Op, Outcome, Space, Version};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::calls::{Answer, Failure, Inquiry, Message, Reply, Request};
+use super::calls::{Answer, CallResult, Failure, Inquiry, Message, Request};
 use super::directory::registered;
 use super::host::{Host, starting};
 use super::{PAUSE_MAX, Shards};
@@ -199,7 +199,7 @@ impl Shards {
     }
 
     /// Answers for the slots of a call that this shard serves.
-    pub(super) async fn answer_search(&self, Message { head, items }: Message<Request>) -> Reply {
+    pub(super) async fn answer_search(&self, Message { head, items }: Message<Request>) -> CallResult {
         let Request::Search { inquiry, slots, definition_count, formula, .. } = head else {
             return Err(Failure::malformed());
         };

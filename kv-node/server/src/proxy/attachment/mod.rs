@@ -62,7 +62,7 @@ pub(crate) struct Attachment {
     pub(crate) departure: Departure,
     pub(crate) allowance: Mutex<Allowance>,
     ending: OnceLock<Ending>,
-    wait: Mutex<Wait>,
+    wait: Mutex<WaitingRequest>,
     scripts: Mutex<Scripts>,
     intake: Mutex<Intake>,
 }
@@ -102,7 +102,7 @@ pub(crate) enum Ending {
 
 /// What the next leader must know of a request that waits.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wait {
+pub(crate) struct WaitingRequest {
     pub(crate) since: Option<Instant>,
     /// For `XREAD`: the id after which it reads, for each stream.
     pub(crate) stream_ids: Vec<StreamId>,
@@ -193,7 +193,7 @@ impl Attachment {
         ids.clone()
     }
 
-    pub(crate) fn wait(&self) -> parking_lot::MutexGuard<'_, Wait> {
+    pub(crate) fn wait(&self) -> parking_lot::MutexGuard<'_, WaitingRequest> {
         self.wait.lock()
     }
 

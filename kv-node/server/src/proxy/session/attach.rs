@@ -36,7 +36,7 @@ use crate::node::client::Client;
 use crate::planted::{self, Mistake, rule};
 use crate::proxy::attachment::allowances::Allowance;
 use crate::proxy::attachment::uncertainty::Uncertainty;
-use crate::proxy::attachment::{Attachment, Wait};
+use crate::proxy::attachment::{Attachment, WaitingRequest};
 use crate::proxy::batch::label::Label;
 use crate::proxy::batch::{Recalled, Replay};
 use crate::session::stream::{ClientStream, Half};
@@ -194,7 +194,7 @@ async fn resume<'a, S: ClientStream>(
 
     let waited = token.waited_ms.map(|waited_ms| Duration::from_millis(waited_ms).saturating_add(silence));
     let since = waited.and_then(|waited| Instant::now().checked_sub(waited));
-    *attachment.wait() = Wait { since, stream_ids: token.stream_ids.clone() };
+    *attachment.wait() = WaitingRequest { since, stream_ids: token.stream_ids.clone() };
     let replay = Replay::new(Arc::clone(attachment), &token, replies);
     let token = Token { term: attachment.term, is_dormant: false, ..token };
     let link = Link::new(&mut client, Arc::clone(attachment), token, offset, replay.has_replies());

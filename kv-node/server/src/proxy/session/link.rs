@@ -32,7 +32,7 @@ use crate::node::client::Client;
 use crate::node::options;
 use crate::planted::{self, Mistake};
 use crate::proxy::attachment::shard_positions::ShardPositions;
-use crate::proxy::attachment::{Attachment, Ending, Wait};
+use crate::proxy::attachment::{Attachment, Ending, WaitingRequest};
 use crate::proxy::batch::Replay;
 use crate::session::input::Received;
 use crate::session::outbox::{Outbox, Reply};
@@ -247,7 +247,7 @@ impl Link {
 
         self.batch_offset = end_offset;
         self.attachment.go_to(next);
-        *self.attachment.wait() = Wait::default();
+        *self.attachment.wait() = WaitingRequest::default();
         self.has_stream_ids = false;
         self.awaited_count = self.frames_count + 1;
         self.holds_floor = replay.has_replies() && !planted::is(Mistake::FloorPassesReceipt);
@@ -407,7 +407,7 @@ impl Link {
         replies: impl IntoIterator<Item = Reply>,
         following: Following,
     ) -> io::Result<()> {
-        let Wait { since, stream_ids } = self.attachment.wait().clone();
+        let WaitingRequest { since, stream_ids } = self.attachment.wait().clone();
         self.token.waited_ms = since.map(|since| since.elapsed().as_millis() as u64);
         self.token.stream_ids = stream_ids;
         self.encoded_token.clear();

@@ -13,7 +13,7 @@ use kv_node_resp::Frame;
 use kv_store::{Outcome, Space};
 
 use crate::command::spec::{Flags, Request};
-use crate::command::{self, Executed, Handled, Read, Report, Scope, SessionAction, TransactionStep, Write};
+use crate::command::{self, Executed, Handled, MakeReply, Read, Report, Scope, SessionAction, TransactionStep, Write};
 use crate::jobs::{Address, Origin, Work};
 use crate::node::client::Client;
 use crate::replication::staleness::Staleness;
@@ -41,7 +41,7 @@ pub(crate) enum Step {
     Job(Work),
     /// The op has been applied, and its outcome shares collections with the store. The reply is
     /// made when there is room for it, at this estimated cost.
-    Answer(command::Reply, Outcome, usize),
+    Answer(MakeReply, Outcome, usize),
     /// It has had no effect, because other rules are in force than it was checked against. It is
     /// handled again, at the latest when the requests before it are done.
     Outdated,

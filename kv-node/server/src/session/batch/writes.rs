@@ -10,7 +10,7 @@ use kv_store::Outcome;
 use super::{Batch, Step, is_hindered, may_have_run};
 use crate::clients::buffers::{Buffer, Share};
 use crate::command::spec::Request;
-use crate::command::{LONG, LoggedRead, Read, Reply, Sharing};
+use crate::command::{LONG, LoggedRead, MakeReply, Read, SharedCollections};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::node::Node;
 use crate::node::client::Client;
@@ -156,7 +156,7 @@ impl Batch<'_> {
         let mut end = self.done;
         let mut read_keys = 0;
         let mut read_cost = 0usize;
-        let mut sharing = Sharing::default();
+        let mut sharing = SharedCollections::default();
         let mut pinned = self.replay.as_ref().map(|_| Pinned::default());
 
         for (position, record) in (self.done..).zip(&self.records[self.done..]) {
@@ -201,7 +201,7 @@ pub(super) async fn await_eviction(node: &Node) {
 }
 
 /// Makes the reply to a logged read from the outcome of its op.
-pub(crate) fn reply_to(read: Read, request: Request<'_>, node: &Arc<Node>) -> Reply {
+pub(crate) fn reply_to(read: Read, request: Request<'_>, node: &Arc<Node>) -> MakeReply {
     let read = LoggedRead::new(read, request.keys().unwrap_or_default());
     let node = Arc::clone(node);
     Box::new(move |outcome| read.reply(outcome, &node))

@@ -27,7 +27,7 @@ use tracing::{debug, info};
 
 use self::items::{Item, Items};
 use self::patience::Patience;
-use super::calls::{Answer, Failure, Message, Reply, Request};
+use super::calls::{Answer, CallResult, Failure, Message, Request};
 use super::directory::registered;
 use super::host::{CALL_TIME_MAX, Host};
 use super::membership::seats::check_member;
@@ -97,7 +97,7 @@ fn closing_op(host: &dyn Host, state: &ReadView, users: Option<Vec<u8>>) -> Resu
     Ok(Op::SetSetting { name, value, is_rule: true }.encode().map_err(Failure::interrupted)?.into())
 }
 
-pub(super) async fn answer_exchange(host: &dyn Host, digest: Option<u64>, theirs: &[Bytes]) -> Reply {
+pub(super) async fn answer_exchange(host: &dyn Host, digest: Option<u64>, theirs: &[Bytes]) -> CallResult {
     host.live_in(&host.local())?;
     let items = merge(host, &items::decode(theirs)?, Merge::Newer).await?;
     let items = if digest == Some(items::digest(&items)) { Vec::new() } else { items::encode(&items) };

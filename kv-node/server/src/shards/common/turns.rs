@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::items::writing_ops;
 use super::patience::Patience;
 use crate::planted::{self, Mistake};
-use crate::shards::calls::{Answer, Failure, Reply, Request, TurnCall};
+use crate::shards::calls::{Answer, CallResult, Failure, Request, TurnCall};
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host, starting};
 
@@ -79,7 +79,7 @@ pub(super) async fn first_shard(host: &dyn Host) -> Result<u64, Failure> {
     registered(&host.local(), &own).first().copied().ok_or_else(starting)
 }
 
-pub(in crate::shards) async fn answer(host: &dyn Host, request: TurnCall) -> Reply {
+pub(in crate::shards) async fn answer(host: &dyn Host, request: TurnCall) -> CallResult {
     let queue = &host.memory().turns;
     let answer = match request {
         TurnCall::Locate => Answer::FirstShard { number: first_shard(host).await? },

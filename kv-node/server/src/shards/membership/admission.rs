@@ -29,7 +29,7 @@ use super::gossip::{stranger, tell_all};
 use super::greeting::{Found, greet};
 use super::seats::{check_member, check_silent, is_reserved_for, replace_seat};
 use crate::planted::{self, Mistake};
-use crate::shards::calls::{Answer, Application, Failure, KeysDigest, Reply, Request, Verdict};
+use crate::shards::calls::{Answer, Application, CallResult, Failure, KeysDigest, Request, Verdict};
 use crate::shards::host::{Host, unconfirmed};
 use crate::shards::ownership::{Card, Ownership, Seat, Stage};
 
@@ -145,7 +145,7 @@ pub(in crate::shards) async fn answer(
     caller: &Card,
     addresses: Vec<String>,
     application: Option<Application>,
-) -> Reply {
+) -> CallResult {
     let own = host.current_ownership().await?;
     let me = host.card().filter(|me| me.generation.is_some()).ok_or_else(unconfirmed)?;
     let is_related = caller.is_related_to(&me) || planted::is(Mistake::EmptyShardServes);
@@ -185,7 +185,7 @@ async fn objection(
     caller: &Card,
     addresses: &[String],
     application: Option<Application>,
-) -> Option<Reply> {
+) -> Option<CallResult> {
     let shard = caller.shard;
     let is_ours = own.roster.as_ref().is_some_and(|roster| roster.descends_from(caller));
     if !is_ours && !planted::is(Mistake::DescendantAdmitted) && !planted::is(Mistake::EmptyShardServes) {

@@ -17,7 +17,7 @@ use tracing::{debug, warn};
 use super::greeting::greet;
 use super::{rivals, seats, unidentified};
 use crate::planted::{self, Mistake};
-use crate::shards::calls::{Answer, Failure, Reply, Request};
+use crate::shards::calls::{Answer, CallResult, Failure, Request};
 use crate::shards::common::patience::Patience;
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host, unconfirmed};
@@ -225,7 +225,12 @@ async fn hear(host: &dyn Host, heard: &[Heard<'_>]) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(in crate::shards) async fn answer_meet(host: &dyn Host, caller: &Card, roster: &Roster, claims: &Claims) -> Reply {
+pub(in crate::shards) async fn answer_meet(
+    host: &dyn Host,
+    caller: &Card,
+    roster: &Roster,
+    claims: &Claims,
+) -> CallResult {
     let seat_of = |own: &Ownership, shard| match own.seat(shard) {
         Some(seat) => Ok(Answer::Seat { shard, seat: seat.clone() }.into()),
         None => Err(stranger(host, caller)),
@@ -262,7 +267,12 @@ pub(in crate::shards) fn stranger(host: &dyn Host, caller: &Card) -> Failure {
 
 /// A live shard of the cluster that this one was restored from serves these slots, so no shard of
 /// this cluster may.
-pub(in crate::shards) async fn answer_warning(host: &dyn Host, caller: &Card, ancestor: &str, slots: &Slots) -> Reply {
+pub(in crate::shards) async fn answer_warning(
+    host: &dyn Host,
+    caller: &Card,
+    ancestor: &str,
+    slots: &Slots,
+) -> CallResult {
     let raft = host.raft()?;
     let is_descendant = host.card().is_some_and(|me| me.lineage().any(|id| id == ancestor));
     let Some(cluster) = caller.cluster.clone().filter(|_| is_descendant && caller.stage == Stage::Member) else {

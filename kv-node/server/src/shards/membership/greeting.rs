@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 
-use crate::shards::calls::{Answer, Failure, Greeting, Reply, Request, Standing, Verdict};
+use crate::shards::calls::{Answer, CallResult, Failure, Greeting, Request, Standing, Verdict};
 use crate::shards::host::{CALL_TIME_MAX, Expected, Host, Route, starting};
 use crate::shards::ownership::{Card, Ownership, Stage};
 
@@ -104,7 +104,7 @@ pub(super) fn silent(shard: u64, failure: &Failure) -> Failure {
     Failure::Interrupted(format!("shard {shard} does not answer: {failure}"))
 }
 
-pub(in crate::shards) fn answer_greeting(host: &dyn Host, caller: &Card) -> Reply {
+pub(in crate::shards) fn answer_greeting(host: &dyn Host, caller: &Card) -> CallResult {
     let card = host.card().ok_or_else(starting)?;
     let own = host.ownership().filter(|_| card.generation.is_some());
     let verdict = own.map(|own| match own.seat(caller.shard) {

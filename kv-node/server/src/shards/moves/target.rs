@@ -13,7 +13,7 @@ use super::digest;
 use super::orders::{IMPORTING, is_importing};
 use super::transfer::LOSS_MS_MAX;
 use crate::planted::{self, Mistake};
-use crate::shards::calls::{Answer, Attempt, Failure, Message, Reply, Request, Standing};
+use crate::shards::calls::{Answer, Attempt, CallResult, Failure, Message, Request, Standing};
 use crate::shards::directory::registered;
 use crate::shards::host::{CALL_TIME_MAX, Host, starting};
 use crate::shards::membership::seats::check_member;
@@ -32,7 +32,7 @@ const CANNOT_STORE: &str = "the target cannot store a key: it may run an earlier
 const OTHER_DIGEST: &str = "the source asks for a digest that the target does not have: start all shards, so that \
      their cluster gets its id, or upgrade the source";
 
-pub(in crate::shards) async fn answer(host: &dyn Host, Message { head, items }: Message<Request>) -> Reply {
+pub(in crate::shards) async fn answer(host: &dyn Host, Message { head, items }: Message<Request>) -> CallResult {
     match head {
         Request::Describe => describe(host).await,
         Request::Clock => {
@@ -80,7 +80,7 @@ fn allowance_ms(lag_ms: Option<u64>) -> Result<u64, Failure> {
     }
 }
 
-pub(in crate::shards) async fn describe(host: &dyn Host) -> Reply {
+pub(in crate::shards) async fn describe(host: &dyn Host) -> CallResult {
     let state = host.current().await?;
     let ownership = Ownership::of(&state).ok_or_else(starting)?;
     let is_live = host.stage_of(&ownership).is_live();
@@ -88,7 +88,7 @@ pub(in crate::shards) async fn describe(host: &dyn Host) -> Reply {
     Ok(Answer::Standing(Box::new(Standing { ownership, is_live, registered })).into())
 }
 
-async fn begin(host: &dyn Host, new: &Incoming) -> Reply {
+async fn begin(host: &dyn Host, new: &Incoming) -> CallResult {
     let obstacle = host.update(|own, state| {
         if own.incoming.as_ref() == Some(new) {
             return Ok(None);
@@ -187,7 +187,7 @@ fn digests(host: &dyn Host, state: &ReadView, items: Vec<Bytes>) -> Message<Answ
     Message { head: Answer::Digests { at_ms: state.clock_ms(), clock_ms: host.clock_ms() }, items }
 }
 
-fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, from: &[u8]) -> Reply {
+fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, from: &[u8]) -> CallResult {
     let (state, Incoming { slots, .. }) = copy_at(host, attempt, at_ms)?;
     let mut bytes = 0;
     let end = state.stored_range(from, None).enumerate().find_map(|(count, (key, stored))| {
@@ -228,7 +228,7 @@ async fn await_clock(host: &dyn Host, not_before_ms: u64) -> Result<(), Failure>
     Ok(())
 }
 
-async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, is_sealed: bool, announced_ms: Option<u64>) -> Reply {
+async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, is_sealed: bool, announced_ms: Option<u64>) -> CallResult {
     let taken = host.update(|own, _| {
         let Ok(Incoming { slots, seal, .. }) = incoming_of(own, attempt).cloned() else {
             // If its `Begin` is still on the way, it must not count.

@@ -20,7 +20,7 @@ use super::checks;
 use super::world::World;
 use crate::node::options::ShardOptions;
 use crate::shards::answer::answer;
-use crate::shards::calls::{Answer, Failure, Greeting, Message, Reply, Request};
+use crate::shards::calls::{Answer, CallResult, Failure, Greeting, Message, Request};
 use crate::shards::host::{Changes, Host, Memory, Route};
 use crate::shards::membership::answer_greeting;
 use crate::shards::ownership::{Card, Ownership, Stage};
@@ -169,7 +169,12 @@ impl Process {
     }
 
     /// The callee goes on if the caller gives up.
-    fn deliver(&self, callee: &Arc<Process>, request: &Message<Request>, late_ms: u64) -> oneshot::Receiver<Reply> {
+    fn deliver(
+        &self,
+        callee: &Arc<Process>,
+        request: &Message<Request>,
+        late_ms: u64,
+    ) -> oneshot::Receiver<CallResult> {
         let (sender, reply) = oneshot::channel();
         let request = Message::<Request>::decode(request.encode()).expect("it was encoded");
         let caller = self.host().card().expect("it knows its Raft cluster");
@@ -195,7 +200,7 @@ impl Process {
         reply
     }
 
-    async fn call_at(&self, route: &Route<'_>, request: &Message<Request>) -> Reply {
+    async fn call_at(&self, route: &Route<'_>, request: &Message<Request>) -> CallResult {
         let mut failure = Failure::interrupted("its address is unknown");
         for address in &route.addresses {
             let callee = match self.dial(address).await {
@@ -316,7 +321,12 @@ impl Host for Process {
         })
     }
 
-    fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration) -> BoxFuture<'a, Reply> {
+    fn send<'a>(
+        &'a self,
+        route: Route<'a>,
+        request: Message<Request>,
+        time_max: Duration,
+    ) -> BoxFuture<'a, CallResult> {
         Box::pin(async move { timeout(time_max, self.call_at(&route, &request)).await.map_err(Failure::interrupted)? })
     }
 }

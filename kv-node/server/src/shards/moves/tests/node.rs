@@ -19,7 +19,7 @@ use super::workload::{Counters, under_rules};
 use super::world::{SHARDS_COUNT, Shard, World};
 use crate::node::options::ShardOptions;
 use crate::shards::answer::answer;
-use crate::shards::calls::{Answer, Failure, Greeting, Message, Reply, Request};
+use crate::shards::calls::{Answer, CallResult, Failure, Greeting, Message, Request};
 use crate::shards::host::{CALL_TIME_MAX, Changes, Host, Memory, Route};
 use crate::shards::ownership::Card;
 use crate::shards::steward::Steward;
@@ -116,7 +116,7 @@ impl World {
     }
 
     /// The callee goes on if the caller gives up.
-    async fn deliver(self: &Arc<World>, caller: Card, to: u64, request: Message<Request>) -> Reply {
+    async fn deliver(self: &Arc<World>, caller: Card, to: u64, request: Message<Request>) -> CallResult {
         let (sender, reply) = oneshot::channel();
         let world = Arc::clone(self);
         self.spawn(async move {
@@ -240,7 +240,12 @@ impl Host for Node {
     }
 
     /// No other cluster is ever at an address.
-    fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration) -> BoxFuture<'a, Reply> {
+    fn send<'a>(
+        &'a self,
+        route: Route<'a>,
+        request: Message<Request>,
+        time_max: Duration,
+    ) -> BoxFuture<'a, CallResult> {
         let (world, shard) = (&self.world, route.shard);
         let card = (self as &dyn Host).card().expect("it knows its Raft cluster");
         let (node, cluster, late_card, copy) = (self.clone(), self.cluster(), card.clone(), request.clone());
