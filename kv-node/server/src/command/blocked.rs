@@ -27,6 +27,7 @@ use crate::node::client::Client;
 use crate::proxy::attachment::Attachment;
 use crate::pubsub::tracking::{Cache, OwnWrites};
 use crate::replication::errors::{WAIT_CUT_SHORT, read_error};
+use crate::replication::submit::entries_of;
 use crate::shards::ownership::SlotState;
 
 /// How often a waiting client makes sure that its node still follows a leader.
@@ -308,9 +309,13 @@ impl Blocked {
             }
 
             let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node.pubsub, cache));
-            let entries = own.as_mut().map(|own| &mut own.entries);
-            let submit =
-                async |ops| node.replication.submit_with_entries(ops, self.client.rules.version, entries).await;
+            let submit = async |ops| {
+                let written = node.replication.write(ops, None, self.client.rules.version).await;
+                if let Some(own) = &mut own {
+                    own.entries.extend(entries_of(&written));
+                }
+                node.replication.outcomes_of(written)
+            };
             let outcome = node.parking.submit_behind_release(&self.connection.recipient, op.clone(), submit).await;
             drop(own);
             match outcome? {

@@ -13,7 +13,7 @@ mod preparation;
 pub(crate) mod settings;
 pub(crate) mod staleness;
 pub(crate) mod stalls;
-mod submit;
+pub(crate) mod submit;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};

@@ -7,74 +7,53 @@ use kv_repl::unstable::{OwnedCommand, Ownership, write_owned};
 use kv_store::unstable::{UNDER_RULES_BYTES_MAX, write_under};
 use kv_store::{Index, Op, Outcome};
 
-use super::Replication;
+use super::{Replication, errors};
 use crate::node::startup::rollback::Guard;
-use crate::replication::errors;
+
+/// The outcome of an op and the index of its entry, or why it has none.
+pub(crate) type WriteResult = Result<(Outcome, Index), WriteError>;
 
 impl Replication {
-    /// Replicates ops in this order, which were checked against the users of this version. Returns
-    /// an outcome or an error reply for each. The outcome is [`Outcome::OtherRules`] if others were
-    /// in force: then this is that of all later ones too.
-    pub(crate) async fn submit(&self, ops: Vec<Bytes>, users: Index) -> Vec<Result<Outcome, Frame>> {
-        self.submit_with_entries(ops, users, None).await
-    }
-
-    /// The same, and adds the indexes of their entries to `entries`.
-    pub(crate) async fn submit_with_entries(
+    /// Replicates ops in this order, which were checked against the rules of this version. Their
+    /// outcome is [`Outcome::OtherRules`] if others were in force: then this is that of all later
+    /// ones too. With an ownership for each op, every node keeps its outcome.
+    pub(crate) async fn write(
         &self,
         mut ops: Vec<Bytes>,
-        users: Index,
-        entries: Option<&mut Vec<Index>>,
-    ) -> Vec<Result<Outcome, Frame>> {
+        owners: Option<Vec<Ownership>>,
+        rules: Index,
+    ) -> Vec<WriteResult> {
         if ops.is_empty() {
             return Vec::new();
         }
         if self.is_bootstrapping() || self.rollback_guard() == Guard::Held {
-            return vec![Err(errors::write_error(self, WriteError::NoLeader)); ops.len()];
+            return vec![Err(WriteError::NoLeader); ops.len()];
         }
-        if let Some(op) = ops.first().filter(|op| self.is_worth_preparing(op)) {
-            Box::pin(self.prepare_everywhere(op)).await;
+        if self.is_worth_preparing(&ops[0]) {
+            Box::pin(self.prepare_everywhere(&ops[0])).await;
         }
-        if users != Index::ZERO {
-            ops.iter_mut().for_each(|op| *op = Op::encode_under(users, op).into());
+
+        if let Some(owners) = owners {
+            let replica = self.backend.replica().expect("only a replica has owned commands");
+            let commands = ops.into_iter().zip(owners).map(|(op, ownership)| owned(&op, &ownership, rules));
+            return write_owned(replica, commands.collect()).await;
         }
-        let outcomes = match entries {
-            None => self.backend.submit(ops).await,
-            Some(entries) => {
-                let results = self.backend.submit_with_indexes(ops).await;
-                entries.extend(results.iter().flatten().map(|(_, index)| *index));
-                results.into_iter().map(|result| result.map(|(outcome, _)| outcome)).collect()
+        if rules != Index::ZERO {
+            for op in &mut ops {
+                *op = Op::encode_under(rules, op).into();
             }
-        };
-        outcomes.into_iter().map(|outcome| outcome.map_err(|error| errors::write_error(self, error))).collect()
+        }
+        self.backend.submit_with_indexes(ops).await
     }
 
-    /// The same for the client of a proxy, with the ownership of each op.
-    pub(crate) async fn submit_owned(
-        &self,
-        ops: Vec<Bytes>,
-        ownerships: Vec<Ownership>,
-        users: Index,
-        entries: Option<&mut Vec<Index>>,
-    ) -> Vec<Result<Outcome, Frame>> {
-        if let Some(op) = ops.first().filter(|op| self.is_worth_preparing(op)) {
-            Box::pin(self.prepare_everywhere(op)).await;
-        }
-        let owned = |(op, ownership): (Bytes, Ownership)| {
-            let write = |out: &mut Vec<u8>| match users {
-                Index::ZERO => out.extend_from_slice(&op),
-                users => write_under(users, &op, out),
-            };
-            OwnedCommand::new(&ownership, op.len() + UNDER_RULES_BYTES_MAX, write)
-        };
+    /// [Writes](Replication::write) ops, and returns an outcome or an error reply for each.
+    pub(crate) async fn submit(&self, ops: Vec<Bytes>, rules: Index) -> Vec<Result<Outcome, Frame>> {
+        self.outcomes_of(self.write(ops, None, rules).await)
+    }
 
-        let replica = self.backend.replica().expect("only a replica has owned commands");
-        let results = write_owned(replica, ops.into_iter().zip(ownerships).map(owned).collect()).await;
-        if let Some(entries) = entries {
-            entries.extend(results.iter().flatten().map(|(_, index)| *index));
-        }
+    pub(crate) fn outcomes_of(&self, written: Vec<WriteResult>) -> Vec<Result<Outcome, Frame>> {
         let refuse = |error| errors::write_error(self, error);
-        results.into_iter().map(|result| result.map(|(outcome, _)| outcome).map_err(refuse)).collect()
+        written.into_iter().map(|result| result.map(|(outcome, _)| outcome).map_err(refuse)).collect()
     }
 
     /// Advances the replicated clock. Only an entry can say that time has passed, and this one
@@ -83,4 +62,16 @@ impl Replication {
         let op = Op::Get { key: b"" }.encode().expect("within all limits");
         self.submit(vec![op.into()], users).await.remove(0).map(drop)
     }
+}
+
+/// The indexes of the entries of those ops that have one.
+pub(crate) fn entries_of(written: &[WriteResult]) -> impl Iterator<Item = Index> {
+    written.iter().flatten().map(|(_, index)| *index)
+}
+
+fn owned(op: &[u8], ownership: &Ownership, rules: Index) -> OwnedCommand {
+    OwnedCommand::new(ownership, op.len() + UNDER_RULES_BYTES_MAX, |out| match rules {
+        Index::ZERO => out.extend_from_slice(op),
+        rules => write_under(rules, op, out),
+    })
 }

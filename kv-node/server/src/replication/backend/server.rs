@@ -79,12 +79,12 @@ impl ServerBackend {
 impl Backend for ServerBackend {
     fn submit(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<Outcome, WriteError>>> {
         let count = ops.len();
-        self.or(|replica| replica.submit(ops), || vec![Err(WriteError::NoLeader); count])
+        self.or(|replica| replica.write_all(ops).boxed(), || vec![Err(WriteError::NoLeader); count])
     }
 
     fn submit_with_indexes(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<(Outcome, Index), WriteError>>> {
         let count = ops.len();
-        self.or(|replica| replica.submit_with_indexes(ops), || vec![Err(WriteError::NoLeader); count])
+        self.or(|replica| replica.write_all_with_indexes(ops).boxed(), || vec![Err(WriteError::NoLeader); count])
     }
 
     fn barrier(&self) -> BoxFuture<'_, Result<Index, ReadError>> {

@@ -16,6 +16,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::proxy::planning::Pinned;
 use crate::replication::staleness::Staleness;
+use crate::replication::submit::entries_of;
 
 /// Most keys that are read by ops in the log before a write, and most cost of these reads. More are
 /// cheaper with a barrier and a sync of their own.
@@ -42,22 +43,16 @@ impl Batch<'_> {
         }
 
         let own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
-        let mut entries = Vec::new();
-        let wanted = (own.is_some() || end < self.records.len()).then_some(&mut entries);
-        let replication = &client.node.replication;
-        let outcomes = match self.owner(client) {
-            None => replication.submit_with_entries(ops, client.rules.version, wanted).await,
-            Some(owner) => {
-                let ownerships = self.ownerships(client, owner, &ops);
-                replication.submit_owned(ops, ownerships, client.rules.version, wanted).await
-            }
-        };
-        self.own_entry = entries.last().copied().filter(|_| outcomes.last().is_some_and(Result::is_ok));
+        let owners = self.owner(client).map(|owner| self.ownerships(client, owner, &ops));
+        let written = client.node.replication.write(ops, owners, client.rules.version).await;
+        let last_entry = written.last().and_then(|last| last.as_ref().ok()).map(|(_, entry)| *entry);
+        self.own_entry = last_entry.filter(|_| own.is_some() || end < self.records.len());
         if let Some((mut own, tracking)) = own.zip(client.tracking.as_mut()) {
-            own.entries = entries;
+            own.entries = entries_of(&written).collect();
             tracking.end_writes(own);
         }
 
+        let outcomes = client.node.replication.outcomes_of(written);
         self.note_outcomes(client, &outcomes);
         let last_run = outcomes.iter().rposition(|outcome| outcome.as_ref().err().is_none_or(may_have_run));
         let records = self.records[self.done..end].iter_mut().zip(&self.requests[self.done..]);
