@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use super::discovery::refusal_of_proxy;
+use super::error::AttachError;
 use super::link::Link;
-use super::refusal::Refusal;
 use super::send;
 use super::state::{LOGIN, Stored, may_select};
 use super::token::{Token, check_count};
@@ -79,11 +79,12 @@ pub(super) async fn attach<'a, S: ClientStream>(
     first: Client,
     hello: ClientHello,
 ) -> Option<Attached<'a>> {
-    let attached = timeout(ATTACH_TIME_MAX, try_attach(node, stream, first, hello)).await.unwrap_or(Err(Refusal::Move));
+    let attached =
+        timeout(ATTACH_TIME_MAX, try_attach(node, stream, first, hello)).await.unwrap_or(Err(AttachError::Move));
     let answer = match &attached {
         Ok(attached) => ToProxy::Attached(attached.link.attachment().term.get()),
-        Err(Refusal::Move) => ToProxy::Move,
-        Err(Refusal::Close(reason)) => ToProxy::Close(reason),
+        Err(AttachError::Move) => ToProxy::Move,
+        Err(AttachError::Close(reason)) => ToProxy::Close(reason),
     };
     debug!(attempt = hello.attempt, resumes = hello.resumes, ?answer, "a proxy has asked for a link");
     send(stream, answer).await.ok().and(attached.ok())
@@ -94,17 +95,17 @@ async fn try_attach<'a, S: ClientStream>(
     stream: &mut Half<S>,
     first: Client,
     hello: ClientHello,
-) -> Result<Attached<'a>, Refusal> {
-    let replica = node.backend.replica().ok_or(Refusal::Move)?;
+) -> Result<Attached<'a>, AttachError> {
+    let replica = node.backend.replica().ok_or(AttachError::Move)?;
     let term = own_term(node, replica)?;
     if let Some(reason) = refusal_of_proxy(node, hello.serves_shards) {
-        return Err(Refusal::Close(reason));
+        return Err(AttachError::Close(reason));
     }
     if first.admission_pending || hello.is_remote && !node.access.always_authenticates() {
         match node.access.admit_for_certain().await {
             Admission::Admitted => {}
-            Admission::Undecided => return Err(Refusal::Move),
-            Admission::Refused => return Err(Refusal::Close(REFUSAL)),
+            Admission::Undecided => return Err(AttachError::Move),
+            Admission::Refused => return Err(AttachError::Close(REFUSAL)),
         }
     }
 
@@ -115,7 +116,7 @@ async fn try_attach<'a, S: ClientStream>(
     connection.mailbox.limit_by(&node.options.message_limit);
     let mut client = Client::of(Arc::new(connection), Arc::clone(node));
     client.proxy_ports.clone_from(&attachment.ports);
-    let cluster = *node.attachments.cluster(&*node.backend).ok_or(Refusal::Move)?;
+    let cluster = *node.attachments.cluster(&*node.backend).ok_or(AttachError::Move)?;
 
     if hello.resumes {
         send(stream, ToProxy::Ready).await?;
@@ -129,10 +130,10 @@ async fn try_attach<'a, S: ClientStream>(
 }
 
 /// The term in which this node leads, and serves clients.
-fn own_term(node: &Node, replica: &Replica<Store>) -> Result<Term, Refusal> {
+fn own_term(node: &Node, replica: &Replica<Store>) -> Result<Term, AttachError> {
     let now = replica.summary();
     let serves = now.role == Role::Leader && !node.is_stopping.load(Relaxed) && !node.replication.holds_clients();
-    if serves { Ok(now.term) } else { Err(Refusal::Move) }
+    if serves { Ok(now.term) } else { Err(AttachError::Move) }
 }
 
 async fn resume<'a, S: ClientStream>(
@@ -142,17 +143,17 @@ async fn resume<'a, S: ClientStream>(
     mut client: Client,
     attachment: &Arc<Attachment>,
     cluster: [u8; 16],
-) -> Result<Attached<'a>, Refusal> {
+) -> Result<Attached<'a>, AttachError> {
     let asked_at = Instant::now();
     let Resumed { token, offset, silence, items_count, has_sent_more } = reader.read_token().await?;
     if token.cluster != cluster {
-        return Err(Refusal::Close("its cluster was replaced by a restored or another one"));
+        return Err(AttachError::Close("its cluster was replaced by a restored or another one"));
     }
     if node.backend.barrier().await.is_err()
         || own_term(node, replica)? != attachment.term
         || token.term > attachment.term
     {
-        return Err(Refusal::Move);
+        return Err(AttachError::Move);
     }
 
     node.access.reload_rules();
@@ -160,22 +161,22 @@ async fn resume<'a, S: ClientStream>(
     client.log_out();
     let stored = reader.read_items(&mut client, items_count).await?;
     if client.needs_auth && token.is_logged_in || !token.is_logged_in && !stored.is_empty() {
-        return Err(Refusal::Close("its login is no longer valid"));
+        return Err(AttachError::Close("its login is no longer valid"));
     }
 
     let listed = replace_earlier_session(node, &client, attachment).await?;
     if node.access.barred.is_closed(attachment.id) {
-        return Err(Refusal::Close(""));
+        return Err(AttachError::Close(""));
     }
     let mut replies = BTreeMap::new();
     if token.is_logged_in && has_sent_more && !token.is_dormant {
         let must_settle = token.term == attachment.term && !planted::is(Mistake::ResumedBeforeSettled);
         if must_settle && !node.jobs.cancel_attached(attachment.receipt_id(0)).await {
-            return Err(Refusal::Move);
+            return Err(AttachError::Move);
         }
         // The executor also ends a cancellation if this node no longer leads.
         if own_term(node, replica)? != attachment.term {
-            return Err(Refusal::Move);
+            return Err(AttachError::Move);
         }
         replies = unanswered_replies(node, attachment, &token).await?;
     }
@@ -185,11 +186,11 @@ async fn resume<'a, S: ClientStream>(
         node.parking.confirm_answered(attachment, token.answered);
         client.publish();
         if node.access.was_killed_within(silence.saturating_add(asked_at.elapsed()), &client.connection) {
-            return Err(Refusal::Close(""));
+            return Err(AttachError::Close(""));
         }
     }
     if token.answered > token.first && token.database != client.database && !may_select(&client, token.database) {
-        return Err(Refusal::Close("its user may no longer select its database"));
+        return Err(AttachError::Close("its user may no longer select its database"));
     }
 
     let waited = token.waited_ms.map(|waited_ms| Duration::from_millis(waited_ms).saturating_add(silence));
@@ -202,7 +203,11 @@ async fn resume<'a, S: ClientStream>(
 }
 
 /// Lists the client, once the session of its earlier link has ended.
-async fn replace_earlier_session<'a>(node: &'a Node, client: &Client, own: &Attachment) -> Result<Listed<'a>, Refusal> {
+async fn replace_earlier_session<'a>(
+    node: &'a Node,
+    client: &Client,
+    own: &Attachment,
+) -> Result<Listed<'a>, AttachError> {
     loop {
         let other = match node.connections.add_unless_present(&client.connection) {
             Ok(listed) => return Ok(listed),
@@ -210,7 +215,7 @@ async fn replace_earlier_session<'a>(node: &'a Node, client: &Client, own: &Atta
         };
         let is_earlier = |earlier: &Attachment| earlier.id == own.id && earlier.attempt < own.attempt;
         if !other.attachment.as_deref().is_some_and(is_earlier) {
-            return Err(Refusal::Move);
+            return Err(AttachError::Move);
         }
         // One that a limit or an operator has ended stays closed.
         if !other.signal.is_stopped() {
@@ -225,11 +230,11 @@ async fn unanswered_replies(
     node: &Node,
     attachment: &Attachment,
     token: &Token,
-) -> Result<BTreeMap<u64, Recalled>, Refusal> {
+) -> Result<BTreeMap<u64, Recalled>, AttachError> {
     let notes = match node.replication.notes_after(attachment.id, token.floor).await {
         Ok(notes) => notes,
         Err(_) if planted::is(Mistake::MissingOutcomesPassForNone) => Vec::new(),
-        Err(error) => return Err(Refusal::of_recall(error, Uncertainty::OutcomesMissing)),
+        Err(error) => return Err(AttachError::of_recall(error, Uncertainty::OutcomesMissing)),
     };
 
     let mut replies = BTreeMap::new();
@@ -253,9 +258,9 @@ async fn unanswered_replies(
     Ok(replies)
 }
 
-fn reply_in_receipt(reply: Bytes) -> Result<Frame, Refusal> {
+fn reply_in_receipt(reply: Bytes) -> Result<Frame, AttachError> {
     if reply.is_empty() {
-        return Err(Refusal::Close(Uncertainty::ReplyTooLarge.reason()));
+        return Err(AttachError::Close(Uncertainty::ReplyTooLarge.reason()));
     }
     let mut reply = Frame::Encoded(reply);
     JobTrace::split_off(&mut reply);
@@ -282,7 +287,7 @@ impl<'a, S: ClientStream> Reader<'a, S> {
         Reader { stream, buffer: BytesMut::new(), read_bytes: 0, bytes_max: LOCKED_BYTES_MAX }
     }
 
-    async fn read_token(&mut self) -> Result<Resumed, Refusal> {
+    async fn read_token(&mut self) -> Result<Resumed, AttachError> {
         self.read(|frame| {
             let ToNode::Resume { offset, silence_ms, items_count, has_sent_more, token } = frame else {
                 return Err(Malformed);
@@ -300,7 +305,7 @@ impl<'a, S: ClientStream> Reader<'a, S> {
     }
 
     /// The login is the first item. The client logs in with it at once.
-    async fn read_items(&mut self, client: &mut Client, count: u64) -> Result<Stored, Refusal> {
+    async fn read_items(&mut self, client: &mut Client, count: u64) -> Result<Stored, AttachError> {
         let mut stored = Stored::default();
         for number in 0..count {
             self.bytes_max = if client.needs_auth { LOCKED_BYTES_MAX } else { STATE_BYTES_MAX };
@@ -312,7 +317,7 @@ impl<'a, S: ClientStream> Reader<'a, S> {
 
             if let Some((user, password)) = stored.login.take() {
                 let login = client.check_login("AUTH", &user, &password);
-                client.log_in(login.map_err(|_| Refusal::Close("its login is no longer valid"))?);
+                client.log_in(login.map_err(|_| AttachError::Close("its login is no longer valid"))?);
             }
         }
 
@@ -323,7 +328,7 @@ impl<'a, S: ClientStream> Reader<'a, S> {
         Ok(stored)
     }
 
-    async fn read<T>(&mut self, handle: impl FnOnce(ToNode<'_>) -> Result<T, Malformed>) -> Result<T, Refusal> {
+    async fn read<T>(&mut self, handle: impl FnOnce(ToNode<'_>) -> Result<T, Malformed>) -> Result<T, AttachError> {
         loop {
             let room_bytes = self.bytes_max.checked_sub(self.read_bytes).ok_or(Malformed)?;
             if let Some((frame, length)) = ToNode::decode(&self.buffer, room_bytes)? {
@@ -335,7 +340,7 @@ impl<'a, S: ClientStream> Reader<'a, S> {
 
             self.buffer.reserve(4 << 10);
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
-                return Err(Refusal::Move);
+                return Err(AttachError::Move);
             }
         }
     }

@@ -29,9 +29,9 @@
 mod attach;
 mod batches;
 mod discovery;
+mod error;
 mod frames;
 mod link;
-mod refusal;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -25,7 +25,7 @@ use kv_node_resp::FrameExt;
 use kv_store::unstable::slot_of;
 use kv_store::{Index, Space, Version};
 
-use super::refusal::Refusal;
+use super::error::AttachError;
 use super::token::count;
 use crate::clients::watched::{Tracked, Watched, Watches};
 use crate::command::{self, Action, catalog};
@@ -390,20 +390,20 @@ impl Stored {
         client: &mut Client,
         attachment: &Attachment,
         position: Index,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AttachError> {
         let node = Arc::clone(&client.node);
         node.pubsub.catch_up_with_messages();
         for request in &self.settings {
-            restore_setting(client, request).map_err(Refusal::Close)?;
+            restore_setting(client, request).map_err(AttachError::Close)?;
         }
         if client.replies == Replies::SkipTwo {
             client.takes_reply();
         }
-        restore_scripts(client, attachment, &self.scripts).map_err(Refusal::Close)?;
+        restore_scripts(client, attachment, &self.scripts).map_err(AttachError::Close)?;
 
         if let Some((unwritten_until, keys)) = self.watches {
             if !keys.iter().all(|watched| may_watch(client, watched)) {
-                return Err(Refusal::Close("its user may no longer watch its keys"));
+                return Err(AttachError::Close("its user may no longer watch its keys"));
             }
             // Without its epoch, a slot counts as having been elsewhere.
             let slots = keys.iter().filter(|_| node.shards.is_some()).map(|watched| slot_of(&watched.key));
@@ -432,18 +432,18 @@ async fn restore_subscriptions(
     all: &[(Kind, Bytes)],
     epochs: &[(Bytes, u64)],
     (position, shard_positions): (Index, ShardPositions),
-) -> Result<(), Refusal> {
+) -> Result<(), AttachError> {
     let node = Arc::clone(&client.node);
     if !command::may_subscribe(client, all) {
-        return Err(Refusal::Close("its user may no longer have its subscriptions"));
+        return Err(AttachError::Close("its user may no longer have its subscriptions"));
     }
 
     node.pubsub.await_reports(&shard_positions).await;
     *attachment.intake() = Intake::Paused;
     let resumed = node.pubsub.resume_subscriptions(&client.connection, all, position).await;
-    client.subscriptions = resumed.map_err(|error| Refusal::of_recall(error, Uncertainty::MessagesMissing))?;
+    client.subscriptions = resumed.map_err(|error| AttachError::of_recall(error, Uncertainty::MessagesMissing))?;
     if !node.pubsub.resume_other_shards(&client.connection, attachment, all, shard_positions) {
-        return Err(Refusal::Close("it may have missed messages of other shards"));
+        return Err(AttachError::Close("it may have missed messages of other shards"));
     }
     for (name, epoch) in epochs {
         client.subscriptions.set_epoch(name, *epoch);
