@@ -32,6 +32,7 @@ mod audit;
 pub(crate) mod batch;
 pub(crate) mod fence;
 pub(crate) mod input;
+pub(crate) mod invariants;
 mod leaving;
 mod order;
 pub(crate) mod outbox;
@@ -124,10 +125,19 @@ pub(crate) async fn run_session<S: ClientStream>(
     connection: &Connection,
     stop: &CancellationToken,
 ) -> Option<Box<Attaching<S>>> {
-    let attaching = connection.signal.run(Pin::new(&mut session), stop).await;
+    let ended = invariants::contain(connection.signal.run(Pin::new(&mut session), stop)).await;
     drop(session);
     node.pubsub.report_lost_invalidations(connection);
-    attaching.flatten()
+
+    ended.map(Option::flatten).unwrap_or_else(|broken| {
+        // Its proxy sees only that the link has ended. A resume would meet the same error again.
+        if let Some(attachment) = &connection.attachment {
+            node.access.barred.note_closed(attachment.id);
+        }
+        node.connections.interrupt(connection);
+        broken.report(connection.id);
+        None
+    })
 }
 
 /// How a connection ends.

@@ -24,6 +24,7 @@ use crate::planted::{self, Mistake};
 use crate::proxy::attachment::Attachment;
 use crate::replication::errors;
 use crate::replication::staleness::Staleness;
+use crate::session::invariants::{broken, invariant};
 
 /// Most passengers with no job between them. More are cheaper with a commit of their own.
 const NEIGHBORS_MAX: usize = 256;
@@ -117,6 +118,7 @@ impl Batch<'_> {
             run(client, &jobs).await
         };
 
+        invariant(frames.len() <= jobs.len(), "a reply would go to another request");
         note_remote_writes(client, &jobs[..frames.len()]);
 
         let repeats = frames.iter().any(is_moving) && Box::pin(Batch::may_repeat_jobs(client)).await;
@@ -262,7 +264,7 @@ fn job_of(record: &mut Record, request: Request<'_>, number: u64, client: &Clien
             let trace = client.tracking.as_ref().map(|tracking| tracking.trace(false));
             Work { passenger: Some(Passenger::Write), trace: trace.unwrap_or_default(), ..work_of(record, request) }
         }
-        Step::Answer(..) | Step::Outdated => unreachable!("the jobs end before such a step"),
+        Step::Answer(..) | Step::Outdated => broken("a step that is no request would become a job"),
     };
 
     work.request = number;

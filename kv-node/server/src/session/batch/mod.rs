@@ -42,6 +42,7 @@ use self::jobs::LastCall;
 pub(crate) use self::record::Record;
 pub(crate) use self::record::Step;
 use super::fence::Fence;
+use super::invariants::{broken, invariant};
 use super::outbox::Reply;
 use super::waiting::{is_pop, later};
 use super::{HANGUP_TIME, order};
@@ -269,8 +270,8 @@ impl<'a> Batch<'a> {
     fn make_ready(&mut self, client: &Client) {
         let node = &client.node;
         let end = if matches!(self.wait, Some(Wait::Reply(_))) { self.records.len() - 1 } else { self.skip_done() };
-        assert!(self.ready.end <= self.counted, "a reply is counted before it is sent");
-        assert!(self.counted <= end, "only a final reply is counted");
+        invariant(self.ready.end <= self.counted, "a reply has left before it was counted");
+        invariant(self.counted <= end, "a reply was counted before it was final");
         self.ready = self.ready.end..end;
         self.copied_bytes = 0;
         self.share = None;
@@ -373,7 +374,7 @@ impl<'a> Batch<'a> {
             self.refuse_fenced();
             let first = self.skip_done();
             let Some(Record { step: Some(step), .. }) = self.records.get(first) else { return };
-            assert!(self.counted <= first, "a request with a step has no reply to count or send");
+            invariant(self.counted <= first, "a request with a step was counted as answered");
 
             if self.copied_bytes > REPLIES_BYTES_MAX {
                 // Tracking expects the reply to a read to leave with those of the requests behind
@@ -458,8 +459,8 @@ impl<'a> Batch<'a> {
             Step::Read(_, staleness) => Trip::Reads(staleness),
             Step::Write(_) => Trip::Writes { end: self.end_of_writes(&client.node) },
             Step::Answer(..) => Trip::Answers,
-            Step::Job(_) => unreachable!("a job can go to the executor alone"),
-            Step::Outdated => unreachable!("its request was handled again"),
+            Step::Job(_) => broken("a job would never reach the executor"),
+            Step::Outdated => broken("a request would run under outdated rules"),
         }
     }
 

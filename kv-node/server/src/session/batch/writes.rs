@@ -17,6 +17,7 @@ use crate::node::client::Client;
 use crate::proxy::planning::Pinned;
 use crate::replication::staleness::Staleness;
 use crate::replication::submit::entries_of;
+use crate::session::invariants::invariant;
 
 /// Most keys that are read by ops in the log before a write, and most cost of these reads. More are
 /// cheaper with a barrier and a sync of their own.
@@ -44,7 +45,10 @@ impl Batch<'_> {
 
         let own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
         let owners = self.owner(client).map(|owner| self.ownerships(client, owner, &ops));
+        let ops_count = ops.len();
         let written = client.node.replication.write(ops, owners, client.rules.version).await;
+        invariant(written.len() == ops_count, "a write would get no reply, or that of another");
+
         let last_entry = written.last().and_then(|last| last.as_ref().ok()).map(|(_, entry)| *entry);
         self.own_entry = last_entry.filter(|_| own.is_some() || end < self.records.len());
         if let Some((mut own, tracking)) = own.zip(client.tracking.as_mut()) {
