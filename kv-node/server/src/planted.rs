@@ -62,6 +62,8 @@ pub enum Mistake {
     WriteOnDormantToken,
     /// A request that has run is redirected, because its slot has moved since.
     SlotCheckedBeforeOutcome,
+    /// A token begins behind a request that has no reply.
+    TokenSkipsRequest,
 
     // Shards.
     /// The writes between the last round and the freeze stay behind.

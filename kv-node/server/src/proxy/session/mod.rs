@@ -23,7 +23,7 @@
 //! | `batches` | what the session does before and after each batch |
 //! | `frames`, `link` | the input and the output of a link |
 //! | `window` | how much input the proxy may send ahead |
-//! | `token`, `state` | what the proxy keeps |
+//! | `place`, `token`, `state` | what the proxy keeps |
 //! | `discovery` | tells a proxy who leads, and which shards there are |
 
 mod attach;
@@ -32,6 +32,7 @@ mod discovery;
 mod error;
 mod frames;
 mod link;
+mod place;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -56,6 +56,8 @@ const RESTORING: &str = "hello select readonly client|setname client|setinfo cli
 /// What the proxy has of a connection's state.
 #[derive(Default)]
 pub(super) struct Sent {
+    /// What the next frame has to tell it.
+    changes: Vec<u8>,
     summary: Option<Summary>,
     login: Vec<u8>,
     settings: Vec<u8>,
@@ -74,15 +76,27 @@ struct Summary {
 }
 
 impl Sent {
-    /// Appends the changes since the last call. `has_settings` says whether other than plain
-    /// requests have run.
-    pub(super) fn update(
-        &mut self,
-        client: &mut Client,
-        attachment: &Attachment,
-        has_settings: bool,
-        changes: &mut Vec<u8>,
-    ) {
+    /// Its first change makes the proxy forget what a resume has not restored.
+    pub(super) fn new() -> Sent {
+        let mut sent = Sent::default();
+        Change::RemovePrefix(b"").encode(&mut sent.changes);
+        sent
+    }
+
+    pub(super) fn take_changes(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.changes)
+    }
+
+    pub(super) fn forget_lost_channels(&mut self, client: &mut Client) {
+        for topic in client.subscriptions.take_lost_topics() {
+            remove_subscription(&topic, &mut self.changes);
+        }
+    }
+
+    /// Notes the changes since the last call. `has_settings` says whether other than plain requests
+    /// have run.
+    pub(super) fn update(&mut self, client: &mut Client, attachment: &Attachment, has_settings: bool) {
+        let changes = &mut self.changes;
         for (digest, text) in attachment.take_script_changes() {
             let key = [SCRIPT, &digest.to_hex()].concat();
             text.as_ref().map_or(Change::Remove(&key), |text| Change::Put(&key, text)).encode(changes);
@@ -111,8 +125,9 @@ impl Sent {
         }
     }
 
-    /// Appends the changes that lead to these positions.
-    pub(super) fn set_shard_positions(&mut self, now: ShardPositions, changes: &mut Vec<u8>) {
+    /// Notes the changes that lead to these positions.
+    pub(super) fn set_shard_positions(&mut self, now: ShardPositions) {
+        let changes = &mut self.changes;
         for shard in self.shard_positions.keys().filter(|shard| !now.contains_key(*shard)) {
             Change::Remove(&key_of_position(*shard)).encode(changes);
         }
@@ -127,12 +142,12 @@ impl Sent {
     }
 
     /// Moves the positions of some shards within their logs. An unknown position stays unknown.
-    pub(super) fn raise_shard_positions(&mut self, indexes: &BTreeMap<u64, Index>, changes: &mut Vec<u8>) {
+    pub(super) fn raise_shard_positions(&mut self, indexes: &BTreeMap<u64, Index>) {
         let mut now = self.shard_positions.clone();
         for (shard, position) in &mut now {
             position.index = indexes.get(shard).copied().unwrap_or(position.index);
         }
-        self.set_shard_positions(now, changes);
+        self.set_shard_positions(now);
     }
 }
 
@@ -207,12 +222,6 @@ fn put_subscription(subscriptions: &Subscriptions, topic: &[u8], changes: &mut V
 
 fn remove_subscription(topic: &[u8], changes: &mut Vec<u8>) {
     Change::Remove(&[SUBSCRIPTION, topic].concat()).encode(changes);
-}
-
-pub(super) fn forget_lost_channels(client: &mut Client, changes: &mut Vec<u8>) {
-    for topic in client.subscriptions.take_lost_topics() {
-        remove_subscription(&topic, changes);
-    }
 }
 
 fn encode_login(client: &Client) -> Vec<u8> {
@@ -505,9 +514,4 @@ fn may_watch(client: &Client, watched: &Watched) -> bool {
     let command = catalog().resolve(&request).command.expect("it is a command");
     watched.space.get() < client.node.databases_count()
         && client.rules.check(&client.login.user, command, &request, watched.space).is_ok()
-}
-
-/// The changes with which a resumed link begins. They make the proxy forget what was not restored.
-pub(super) fn forget_all(changes: &mut Vec<u8>) {
-    Change::RemovePrefix(b"").encode(changes);
 }

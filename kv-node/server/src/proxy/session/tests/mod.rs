@@ -3,6 +3,7 @@
 
 mod departure;
 mod full_disks;
+mod invariants;
 mod limits;
 mod log_bytes;
 mod outcomes;
