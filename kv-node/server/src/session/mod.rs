@@ -73,7 +73,7 @@ use crate::proxy;
 use crate::proxy::session::Attaching;
 #[cfg(feature = "testing")]
 pub use crate::proxy::session::read_token_and_item;
-use batch::{Batch, Next, Record};
+use batch::{Batch, Next, Record, Records};
 use fence::Fence;
 use input::{KEPT_REQUESTS_MAX, Received};
 use outbox::{Bound, Reply};
@@ -351,8 +351,7 @@ impl<S: ClientStream> Session<S> {
         let refusal = inherited.as_ref().map(|(refusal, _)| refusal.clone());
         let fence = Fence::new(refusal, self.follows_writes, is_resumable);
         let replay = self.socket.proxied.as_mut().map(|proxied| proxied.replay.lend());
-        let mut batch = Batch::new(&received.requests, &self.client, fence, records, replay);
-        batch.is_out_of_memory = !has_room;
+        let mut batch = Batch::new(Records::new(&received.requests, records), &self.client, fence, replay, !has_room);
         self.socket.sender.note_wait(received.waited);
         if self.socket.sender.is_in_doubt(batch.began) {
             let sender = Arc::clone(&self.socket.sender);
@@ -458,7 +457,7 @@ impl<S: ClientStream> Session<S> {
             None => self.put(batch)?,
             Some(proxied) => proxied.put_part(batch, &self.client, &mut self.socket.outbox)?,
         }
-        batch.permit = None;
+        batch.release_permit();
         if let Some(replay) = &mut batch.replay {
             Box::pin(self.socket.await_acknowledgment()).await?;
             replay.note_acknowledgment();
@@ -473,7 +472,7 @@ impl<S: ClientStream> Session<S> {
         // Invalidations go ahead of the reply to a pop, which no client caches. A worker must not
         // find values in its cache that are older than its job.
         let has_invalidations = batch.has_invalidations(&self.client) && self.client.protocol == Protocol::Resp3;
-        if is_popping && batch.ready().len() == 1 && has_invalidations {
+        if is_popping && batch.records.ready().len() == 1 && has_invalidations {
             self.send_mail()?;
         }
         Ok(next)

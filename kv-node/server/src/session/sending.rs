@@ -20,7 +20,7 @@ impl<S: ClientStream> Session<S> {
             && may_listen(&mut self.client);
         let letters = if has_letters { self.socket.letters(Protocol::Resp3) } else { Vec::new() };
 
-        batch.write_audit_lines();
+        batch.records.write_audit_lines();
         let ticket = self.socket.connection.ticket.lock().take();
         // Before the write, because the worker's next request can follow it at once.
         let awaits_proof = ticket.is_some() || self.socket.connection.recipient.has_unprovable();
@@ -29,8 +29,8 @@ impl<S: ClientStream> Session<S> {
         let may_be_gone = ticket.is_some() && self.socket.has_client_closed();
 
         let Socket { connection, outbox, .. } = &mut self.socket;
-        outbox.reserve(batch.ready());
-        let replies = batch.take_ready().chain(letters);
+        outbox.reserve(batch.records.ready());
+        let replies = batch.records.take_ready().chain(letters);
 
         match ticket.filter(|ticket| !(may_be_gone && ticket.is_at_least_once())) {
             Some(ticket) => outbox.put_popped(replies, ticket)?,

@@ -26,7 +26,7 @@ use kv_node_resp::{Frame, FrameExt};
 use kv_store::{Index, Outcome, Space};
 
 use self::label::Label;
-use crate::command::spec::{Group, Handling, OwnedRequest, Request, Resuming};
+use crate::command::spec::{Group, Handling, Request, Resuming};
 use crate::command::{self, SessionAction};
 use crate::node::Node;
 use crate::node::client::{Client, Planning};
@@ -36,7 +36,7 @@ use crate::proxy::attachment::{Attachment, Ending};
 use crate::proxy::planning::Choices;
 use crate::proxy::session::Token;
 use crate::session::batch::writes::reply_to;
-use crate::session::batch::{Batch, Record, Step};
+use crate::session::batch::{Record, Records, Step};
 use crate::session::fence::moves_client;
 use crate::session::waiting::is_pop;
 
@@ -61,6 +61,8 @@ pub(crate) struct Replay {
     opened_at: Option<usize>,
     /// Whether the present batch has a reply that depends on data, and that the proxy may lack.
     has_unacknowledged: bool,
+    /// The memory that the nodes will probably keep for the writes of the present submission.
+    kept_bytes: usize,
 }
 
 /// What the nodes have kept of an executed request.
@@ -76,9 +78,10 @@ pub(crate) enum Known {
     Nothing,
     Answered,
     Executed(Box<Recalled>),
-    /// Another request was executed under its number.
-    Foreign,
 }
+
+/// The reply to a request is not certain, so the connection closes before it.
+pub(crate) struct Unsure;
 
 impl Replay {
     /// For a link that begins with this token.
@@ -93,6 +96,7 @@ impl Replay {
             replies,
             opened_at: None,
             has_unacknowledged: false,
+            kept_bytes: 0,
         }
     }
 
@@ -109,7 +113,7 @@ impl Replay {
     pub(crate) fn lend(&mut self) -> Replay {
         let replies = mem::take(&mut self.replies);
         let attachment = Arc::clone(&self.attachment);
-        Replay { attachment, replies, opened_at: None, has_unacknowledged: false, ..*self }
+        Replay { attachment, replies, opened_at: None, has_unacknowledged: false, kept_bytes: 0, ..*self }
     }
 
     /// The proxy has all replies of the batch so far.
@@ -134,7 +138,7 @@ impl Replay {
     }
 
     /// The number of the request at this position of the present batch.
-    fn number(&self, position: usize) -> u64 {
+    pub(crate) fn number(&self, position: usize) -> u64 {
         self.attachment.first_request() + position as u64
     }
 
@@ -144,57 +148,67 @@ impl Replay {
         self.number(position) < self.answered || self.has_replies()
     }
 
-    fn recall(&mut self, client: &mut Client, position: usize, request: Request<'_>) -> Known {
+    /// Call this before the next request is handled. Returns what is known of it, and how to handle
+    /// it.
+    pub(crate) fn recall(
+        &mut self,
+        records: &Records<'_>,
+        client: &mut Client,
+        request: Request<'_>,
+    ) -> Result<(Known, Planning), Unsure> {
+        let position = records.len();
         if client.transaction.is_none() && request.command.is_some_and(|command| command.name == "multi") {
             self.opened_at = Some(position);
         }
-
-        if self.is_replayed(position) {
-            client.planning = Planning::Replayed;
+        if !self.is_replayed(position) {
+            return Ok((Known::Nothing, owned::planning_for(records, client, request)));
         }
 
         let number = self.number(position);
         if number < self.answered {
             // The outcome of its `EXEC` needs all commands. Without one, `EXEC` checks them again.
-            if self.has_replies() && client.transaction.is_some() && !request.has_handling(Handling::AT_ONCE) {
-                client.planning = Planning::Repeated { receivers_count: 0 };
-            }
-            return Known::Answered;
+            let is_queued = client.transaction.is_some() && !request.has_handling(Handling::AT_ONCE);
+            let planning = if is_queued && self.has_replies() {
+                Planning::Repeated { receivers_count: 0 }
+            } else {
+                Planning::Replayed
+            };
+            return Ok((Known::Answered, planning));
         }
 
-        let Some(recalled) = self.replies.remove(&number) else { return Known::Nothing };
-        let is_checked_again = match &recalled {
+        let Some(recalled) = self.replies.remove(&number) else { return Ok((Known::Nothing, Planning::Replayed)) };
+        let (planning, is_checked_again) = match &recalled {
+            // The pop has found nothing, so it waits on as a new request.
             Recalled::Reply(reply) if is_pop(request) && Resuming::is_empty_attempt(reply) => {
-                client.planning = Planning::Usual;
-                return Known::Nothing;
+                return Ok((Known::Nothing, owned::planning_for(records, client, request)));
             }
-            Recalled::Reply(_) => planted::is(Mistake::ChecksBeforeReceipt),
+            Recalled::Reply(_) => (Planning::Replayed, planted::is(Mistake::ChecksBeforeReceipt)),
             Recalled::Outcome(label, _) => {
                 let digest = label::digest(label.salt, client, request, client.transaction.as_ref());
                 if !rule(Mistake::OutcomeForOtherRequest, digest == label.digest) {
-                    return Known::Foreign;
+                    return Err(self.close(Uncertainty::OtherRequest));
                 }
-                if !planted::is(Mistake::ChecksBeforeOutcome) {
-                    client.planning = Planning::Repeated { receivers_count: label.receivers_count };
+                match planted::is(Mistake::ChecksBeforeOutcome) {
+                    true => (Planning::Replayed, true),
+                    false => (Planning::Repeated { receivers_count: label.receivers_count }, false),
                 }
-                !client.is_repeating()
             }
         };
         // A transaction that was executed has changed its own watched keys.
         if request.has_handling(Handling::RUNS_QUEUED) && !is_checked_again {
             client.watched.clear();
         }
-        Known::Executed(Box::new(recalled))
+        Ok((Known::Executed(Box::new(recalled)), planning))
+    }
+
+    fn close(&self, reason: Uncertainty) -> Unsure {
+        self.attachment.end_with(Ending::Unsure(reason));
+        Unsure
     }
 
     /// Why the last of these records, which has no known reply, contradicts the results behind it.
-    fn contradiction(
-        &self,
-        client: &Client,
-        records: &[Record],
-        requests: &[OwnedRequest],
-        has_action: bool,
-    ) -> Option<Uncertainty> {
+    fn contradiction(&self, client: &Client, records: &Records<'_>, has_action: bool) -> Option<Uncertainty> {
+        let requests = records.requests;
         let (record, earlier) = records.split_last().filter(|_| self.has_replies())?;
         // The results of all steps before an executed request are kept, so this had none then.
         let may_write = requests[earlier.len()].get().command.is_some_and(|command| command.may_write());
@@ -219,68 +233,43 @@ impl Replay {
             client.rules.version > self.floor && command::is_refused(client, requests[earlier.len()].get());
         (may_have_run || have_rules_changed).then_some(Uncertainty::RefusedNow)
     }
-}
 
-impl Batch<'_> {
-    /// Call this before the next request is handled.
-    pub(crate) fn recall(&mut self, client: &mut Client, request: Request<'_>) -> Known {
-        let position = self.records.len();
-        let Some(replay) = &mut self.replay else { return Known::Nothing };
-        let known = replay.recall(client, position, request);
-        if !client.is_replaying() && matches!(known, Known::Nothing) {
-            client.planning = self.planning_for(client, request);
-        }
-        known
-    }
-
-    /// Closes the connection before the request at `position`, because its reply is not certain.
-    pub(crate) fn close_unsure<T>(&mut self, position: usize, reason: Uncertainty) -> Option<T> {
-        if let Some(replay) = &self.replay {
-            replay.attachment.end_with(Ending::Unsure(reason));
-        }
-        self.fence.close_at(position);
-        None
-    }
-
-    /// Call this after that request is handled. Returns the action that is left of it.
-    pub(crate) fn replay(
+    /// Call this after the last request is handled. Its record gets the known reply, if there is
+    /// one. The `action` of its handler remains only if the request has to run.
+    pub(crate) fn reconcile(
         &mut self,
+        records: &mut Records<'_>,
         client: &mut Client,
         known: Known,
-        action: Option<SessionAction>,
-    ) -> Option<SessionAction> {
-        let Some(replay) = &mut self.replay else { return action };
-        client.planning = Planning::Usual;
-        let position = self.records.len() - 1;
-        if matches!(known, Known::Nothing)
-            && let Some(reason) = replay.contradiction(client, self.records, self.requests, action.is_some())
-        {
-            return self.close_unsure(position, reason);
-        }
-
-        let record = &mut self.records[position];
+        action: &mut Option<SessionAction>,
+    ) -> Result<(), Unsure> {
+        let position = records.len() - 1;
+        let request = records.request(position);
+        let handled = action.take();
         match known {
-            Known::Nothing => return action,
-            Known::Foreign => unreachable!("such a request is not handled"),
+            Known::Nothing => match self.contradiction(client, records, handled.is_some()) {
+                Some(reason) => return Err(self.close(reason)),
+                None => *action = handled,
+            },
             Known::Answered => {
+                let record = &mut records[position];
                 record.is_wanted = false;
                 record.executed = None;
                 record.end_with(Frame::Null);
-                if replay.number(position) + 1 == replay.answered {
-                    client.database = replay.database;
+                if self.number(position) + 1 == self.answered {
+                    client.database = self.database;
                     if let Some(open) = &mut client.transaction {
-                        open.is_refused |= replay.is_refused;
+                        open.is_refused |= self.is_refused;
                     }
                 }
             }
-            Known::Executed(_) if record.step.is_none() && CHECKS_AGAIN.into_iter().any(planted::is) => {}
+            Known::Executed(_) if records[position].step.is_none() && CHECKS_AGAIN.into_iter().any(planted::is) => {}
             Known::Executed(recalled) => {
                 // It may hold a ticket of the same name.
-                drop(action);
-                let request = self.requests[position].get();
-                let Some(reply) = reply_of(*recalled, record, request, &client.node) else {
-                    return self.close_unsure(position, Uncertainty::OtherOp);
-                };
+                drop(handled);
+                let record = &mut records[position];
+                let reply = reply_of(*recalled, record, request, &client.node)
+                    .ok_or_else(|| self.close(Uncertainty::OtherOp))?;
                 if is_pop(request) && request.command.is_some_and(|command| command.group != Group::Stream) {
                     let connection = &client.connection;
                     *connection.ticket.lock() = client.node.parking.ticket(client.login.user.clone(), connection);
@@ -291,11 +280,10 @@ impl Batch<'_> {
                 }
 
                 record.end_with(reply);
-                replay.note_replies();
-                self.has_written = true;
+                self.note_replies();
             }
         }
-        None
+        Ok(())
     }
 }
 

@@ -75,18 +75,18 @@ impl Proxied {
         client: &Client,
         outbox: &mut Outbox<impl AsyncWrite + Unpin>,
     ) -> Result<(), End> {
-        if batch.ready().len() == 0 {
+        if batch.records.ready().len() == 0 {
             return Ok(());
         }
         // The next leader would not know that the rest of the pipeline is refused.
-        if batch.fence.refuses_writes_behind(batch.answered_count()) {
+        if batch.fence.refuses_writes_behind(batch.records.answered_count()) {
             self.link.forbid_resuming();
         }
-        match batch.next_database() {
-            Some(database) => self.link.answer_part(batch.answered_count(), database, false),
+        match batch.records.next_database() {
+            Some(database) => self.link.answer_part(batch.records.answered_count(), database, false),
             None => {
                 let is_refused = client.transaction.as_ref().is_some_and(|open| open.is_refused);
-                self.link.answer_part(batch.answered_count(), client.database, is_refused);
+                self.link.answer_part(batch.records.answered_count(), client.database, is_refused);
             }
         }
 
@@ -116,7 +116,7 @@ impl Proxied {
         if batch.fence.closes_at.is_some() {
             return self.put_part(batch, client, outbox);
         }
-        if batch.answered_count() == 0 {
+        if batch.records.answered_count() == 0 {
             return Ok(());
         }
 
@@ -159,12 +159,12 @@ impl Proxied {
         let letters = letters.into_iter().map(|frame| Reply::unasked(frame, client.protocol));
         let ticket = client.connection.ticket.lock().take();
 
-        batch.write_audit_lines();
-        outbox.reserve(batch.ready());
-        let last_frame = if batch.has_pending_writes() { None } else { Some(self.link.frames_count() + 1) };
+        batch.records.write_audit_lines();
+        outbox.reserve(batch.records.ready());
+        let last_frame = if batch.records.has_pending_writes() { None } else { Some(self.link.frames_count() + 1) };
         let is_grant_wanted = self.link.attachment().allowance.lock().note_replies(last_frame);
         let following = if ticket.is_some() || is_grant_wanted { Following::Awaited } else { Following::Replies };
-        self.link.put(outbox, batch.take_ready().chain(letters), following)?;
+        self.link.put(outbox, batch.records.take_ready().chain(letters), following)?;
         if let Some(ticket) = ticket {
             self.frames.confirm_at(ticket, self.link.frames_count());
         }

@@ -17,9 +17,8 @@ use crate::command::spec::{Handling, Request};
 use crate::command::{self, SessionAction, Subscribed};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::memory::headroom::OUT_OF_MEMORY;
-use crate::node::client::Client;
-use crate::proxy::attachment::uncertainty::Uncertainty;
-use crate::proxy::batch::Known;
+use crate::node::client::{Client, Planning};
+use crate::proxy::batch::{Known, Replay, Unsure};
 use crate::session::audit::Audited;
 use crate::session::fence;
 use crate::session::outbox::Reply;
@@ -33,13 +32,13 @@ impl Batch<'_> {
             _ if client.node.replication.is_bootstrapping() => !command::is_for_anyone(request),
             command => command.is_some_and(|command| command::is_held_back(client, command, request.args)),
         };
-        if client.node.replication.holds_clients() && self.requests.iter().any(|one| must_wait(one.get())) {
+        if client.node.replication.holds_clients() && self.records.requests.iter().any(|one| must_wait(one.get())) {
             Box::pin(client.node.replication.await_bootstrap()).await;
         }
         client.awaits_check_in = client.node.shards.as_ref().is_some_and(|shards| !shards.has_checked_in());
 
         while self.fence.closes_at.is_none() {
-            let request = self.requests.get(self.records.len())?.get();
+            let request = self.records.unadmitted().first()?.get();
             if client.is_in_overflow() && !request.has_handling(Handling::IN_OVERFLOW) {
                 let refusal = Reply::unasked(client.refuse_in_overflow(), client.protocol);
                 return Some(Box::pin(self.close_with(client, refusal)).await);
@@ -49,7 +48,8 @@ impl Batch<'_> {
                 return Some(Next::Wait);
             }
 
-            if self.immediate_bytes > REPLIES_BYTES_MAX || self.exceeds_allowance(client, request) {
+            let exceeds_allowance = |replay: &Replay| replay.exceeds_allowance(&self.records, client, request);
+            if self.memory.immediate_bytes > REPLIES_BYTES_MAX || self.replay.as_ref().is_some_and(exceeds_allowance) {
                 return Box::pin(self.stops_for_room(client)).await.then_some(Next::Wait);
             }
             if request.command.is_some_and(takes_turns) {
@@ -106,7 +106,7 @@ impl Batch<'_> {
     async fn finish_before_last(&mut self, client: &mut Client) {
         let last = self.records.pop();
         self.finish(client).await;
-        self.records.extend(last);
+        self.records.push(last);
     }
 
     /// Takes the steps so far, so that their replies can be sent before more requests are
@@ -115,8 +115,10 @@ impl Batch<'_> {
         self.take_steps(client, true).await;
 
         if !self.waits_for_room() && self.fence.closes_at.is_none() {
-            self.immediate_bytes = 0;
-            self.kept_bytes = 0;
+            self.memory.immediate_bytes = 0;
+            if let Some(replay) = &mut self.replay {
+                replay.begin_submission();
+            }
             self.wait = Some(Wait::Room);
         }
         self.waits_for_room()
@@ -148,14 +150,19 @@ impl Batch<'_> {
         let started = (client.transaction.is_none() && !uses_data).then(Instant::now);
 
         let position = self.records.len();
-        let known = self.recall(client, request);
-        if matches!(known, Known::Foreign) {
-            return self.close_unsure(position, Uncertainty::OtherRequest);
-        }
+        let (known, planning) = match self.replay.as_mut().map(|replay| replay.recall(&self.records, client, request)) {
+            None => (Known::Nothing, Planning::Usual),
+            Some(Ok(recalled)) => recalled,
+            Some(Err(Unsure)) => {
+                self.fence.close_at(position);
+                return None;
+            }
+        };
+        let requests = &self.records.requests[position..=position];
         self.records.push(Record::new(Reply::unasked(Frame::Null, client.protocol), client.database));
         let record = &mut self.records[position];
         let audited = Audited::of(client, request);
-        let (command, action) = record.plan(client, request);
+        let (command, mut action) = record.plan(client, request, planning);
         drop(turn);
         match audited {
             Some(audited) if command.is_none() => audited.cancel(),
@@ -166,7 +173,15 @@ impl Batch<'_> {
         // `HELLO` and `CLIENT REPLY` apply to their own replies.
         record.reply.protocol = client.protocol;
         record.is_wanted = client.takes_reply();
-        if let Some(action) = self.replay(client, known, action) {
+
+        if let Some(replay) = &mut self.replay {
+            let has_run = matches!(known, Known::Executed(_));
+            match replay.reconcile(&mut self.records, client, known, &mut action) {
+                Ok(()) => self.written.has_changed_keys |= has_run,
+                Err(Unsure) => self.fence.close_at(position),
+            }
+        }
+        if let Some(action) = action {
             return Box::pin(self.serve_session(client, position, action)).await;
         }
 
@@ -175,20 +190,21 @@ impl Batch<'_> {
             record.end_with(Frame::Refused(OUT_OF_MEMORY));
         }
         if matches!(record.step, Some(Step::Job(_))) {
-            self.jobs_end = position + 1;
+            self.job_calls.end = position + 1;
         }
-        self.immediate_bytes += record.executed.as_ref().map_or(0, |executed| executed.effects.reply_bytes);
+        self.memory.immediate_bytes += record.executed.as_ref().map_or(0, |executed| executed.effects.reply_bytes);
         let subscribed = record.executed.as_mut().map(|executed| mem::take(&mut executed.effects.subscribed_before));
         if record.step.is_none() {
             if let Some(started) = started.filter(|_| command.is_some()) {
-                let requests = &self.requests[position..=position];
                 client.node.slow.log(started.elapsed(), requests, || client.connection.address_and_name());
-                self.immediate_bytes += record.reply.frame.owned_bytes();
+                self.memory.immediate_bytes += record.reply.frame.owned_bytes();
             }
             client.watched.is_incomplete |= is_failed_watch(client, request, &record.reply.frame);
             self.see_refusals(client, position..position + 1);
         }
-        self.count_kept_bytes(client);
+        if let Some(replay) = &mut self.replay {
+            replay.count_kept_bytes(&self.records);
+        }
 
         // The next request depends on the outcome of this one.
         let is_provisional = |before: &Vec<_>| !before.is_empty() || client.database != self.records[position].database;
@@ -199,24 +215,13 @@ impl Batch<'_> {
         self.settle_transaction(client, position, subscribed?)
     }
 
-    /// Writes the lines of the audit log for the replies that are ready.
-    pub(crate) fn write_audit_lines(&mut self) {
-        for record in &mut self.records[self.ready.clone()] {
-            // A reply that the client does not want is gone, so the outcome stays unknown.
-            if let Some(audited) = record.audited.take()
-                && record.is_wanted
-            {
-                audited.end(&record.reply.frame);
-            }
-        }
-    }
-
     async fn serve_session(&mut self, client: &mut Client, position: usize, action: SessionAction) -> Option<Next> {
         // The pending requests do not run before an abort: they came from the same web page.
         if !matches!(action, SessionAction::Abort) {
             self.finish_before_last(client).await;
         }
 
+        let request = self.records.request(position);
         let record = &mut self.records[position];
         match action {
             SessionAction::Wait(answer) => {
@@ -225,9 +230,9 @@ impl Batch<'_> {
             }
             SessionAction::Watch => {
                 let started = Instant::now();
-                record.reply.frame = watch(client, self.requests[position].get()).await;
+                record.reply.frame = watch(client, request).await;
                 self.see_refusals(client, position..position + 1);
-                self.count(&client.node, position + 1, started.elapsed());
+                self.records.count(&client.node, position + 1, started.elapsed());
                 None
             }
             SessionAction::Close(frame) => {

@@ -17,9 +17,9 @@ use crate::replication::staleness::Staleness;
 impl Batch<'_> {
     /// Whether a pending request uses a slot that is being handed over.
     fn has_paused_slot(&self, client: &Client) -> bool {
-        self.records.iter().zip(self.requests).skip(self.done).any(|(record, request)| {
+        self.records.until(self.records.len()).any(|(record, request)| {
             let open = record.executed.as_ref().map(|executed| (&executed.transaction, &executed.watched));
-            record.is_pending() && slots::unsettled(&client.rules, request.get(), open) == Some(Unsettled::Paused)
+            record.is_pending() && slots::unsettled(&client.rules, request, open) == Some(Unsettled::Paused)
         })
     }
 
@@ -55,8 +55,7 @@ impl Batch<'_> {
 
         debug!(client = client.id(), rules = %client.rules.version, "handling pending requests again");
         let mut is_first = true;
-        for (record, request) in self.records.iter_mut().zip(self.requests).skip(self.done) {
-            let request = request.get();
+        for (record, request) in self.records.until_mut(self.records.len()) {
             match record.step {
                 None | Some(Step::Answer(..)) => {}
                 Some(Step::Read(_, staleness)) => plan_again(client, request, record, staleness, is_first),
@@ -76,7 +75,7 @@ impl Batch<'_> {
         }
 
         // The writes on both sides of a new refusal would otherwise be submitted together.
-        self.see_refusals(client, self.done..self.records.len());
+        self.see_refusals(client, self.records.done()..self.records.len());
     }
 }
 
@@ -117,10 +116,8 @@ fn plan_again(client: &Client, request: Request<'_>, record: &mut Record, stalen
     then.database = record.database;
     then.in_transaction_or_script = false;
     then.set_staleness(staleness);
-    if client.is_behind_proxy() {
-        then.planning = Planning::ForProxy;
-        then.proxy_ports.clone_from(&client.proxy_ports);
-    }
+    then.proxy_ports.clone_from(&client.proxy_ports);
+    let planning = if client.is_behind_proxy() { Planning::ForProxy } else { Planning::Usual };
 
     // An earlier request may yet run under later rules, which then hold for this one too.
     if !is_first && may_be_refused(&then, request, record) {
@@ -134,7 +131,7 @@ fn plan_again(client: &Client, request: Request<'_>, record: &mut Record, stalen
     }
 
     record.step = None;
-    if let (_, Some(_)) = record.plan(&mut then, request) {
+    if let (_, Some(_)) = record.plan(&mut then, request, planning) {
         // It was a read of this shard, and now needs all shards.
         let refusal = Code::TryAgain.because("the cluster has just been divided").with(Effect::NotRead);
         record.end_with(Frame::Refused(refusal));

@@ -15,7 +15,7 @@ use kv_repl::Role;
 use super::writes::await_eviction;
 use super::{Batch, Record, Step, is_hindered, may_have_run};
 use crate::command::slots::is_moving;
-use crate::command::spec::{OwnedRequest, Request};
+use crate::command::spec::Request;
 use crate::jobs::trace::{JobTrace, Trace};
 use crate::jobs::{Job, Passenger, REPLIES_BYTES_MAX, Work};
 use crate::node::Node;
@@ -32,16 +32,18 @@ const NEIGHBORS_MAX: usize = 256;
 const TOO_MANY_REPLIES: &str =
     "ERR the replies before this one exceed the size limit (--max-request-memory); nothing was written";
 
-/// What a batch has learned from its last call to the executor.
-pub(super) struct LastCall {
+/// The jobs of a batch, and what it has learned from its last call to the executor.
+pub(super) struct JobCalls {
+    /// The position behind the last job.
+    pub(super) end: usize,
     /// The position of the last passenger that was returned.
     returned_at: Option<usize>,
     /// Most steps of the next call.
     steps_max: usize,
 }
 
-impl LastCall {
-    pub(super) const NONE: LastCall = LastCall { returned_at: None, steps_max: 4096 };
+impl JobCalls {
+    pub(super) const NONE: JobCalls = JobCalls { end: 0, returned_at: None, steps_max: 4096 };
 
     /// The jobs that a call has not run are sent again. So that this cannot take quadratic time,
     /// each such call halves the next ones, down to about twice the steps that have run.
@@ -61,22 +63,22 @@ impl Batch<'_> {
         let mut seats_count = if self.takes_passengers(client) { Passenger::COUNT_MAX } else { 0 };
         let mut neighbors_count = 0;
         let mut end_of_last_job = None;
-        let mut end = self.done;
+        let mut end = self.records.done();
         let has_receipts = seats_count > 0 && has_receipts(client);
         let fits = |record: &Record, request: Request<'_>| {
             can_travel(record, request, &client.node) && !(has_receipts && is_large(record, request, &client.node))
         };
-        let records = self.records[self.done..].iter().take_while(|record| !self.ends_trip(record));
-        let steps = (self.done..).zip(records).filter(|(_, record)| record.step.is_some());
+        let records = self.records.undone().iter().take_while(|record| !self.ends_trip(record));
+        let steps = (self.records.done()..).zip(records).filter(|(_, record)| record.step.is_some());
 
-        for (position, record) in steps.take(self.last_call.steps_max) {
+        for (position, record) in steps.take(self.job_calls.steps_max) {
             match record.step {
                 Some(Step::Job(_)) => {
                     end_of_last_job = Some(position + 1);
                     neighbors_count = 0;
                 }
                 _ if neighbors_count == NEIGHBORS_MAX => return end_of_last_job,
-                _ if seats_count > 0 && fits(record, self.requests[position].get()) => {
+                _ if seats_count > 0 && fits(record, self.records.request(position)) => {
                     seats_count -= 1;
                     neighbors_count += 1;
                 }
@@ -90,11 +92,11 @@ impl Batch<'_> {
     /// Whether there are plain steps, and they may travel with the next jobs.
     fn takes_passengers(&self, client: &Client) -> bool {
         let node = &client.node;
-        self.end_of(|step| matches!(step, Step::Job(_))) < self.records.len()
+        self.records.end_of(|step| matches!(step, Step::Job(_))) < self.records.len()
             && client.staleness() == Staleness::None
             && client.login.is_certain()
-            && self.copied_bytes <= REPLIES_BYTES_MAX.min(node.options.request_bytes_max)
-            && self.last_call.returned_at != Some(self.done)
+            && self.memory.copied_bytes <= REPLIES_BYTES_MAX.min(node.options.request_bytes_max)
+            && self.job_calls.returned_at != Some(self.records.done())
             && node.backend.replica().is_some()
             // Reads and read-only scripts would share the fate of the writes.
             && !is_hindered(node)
@@ -108,11 +110,11 @@ impl Batch<'_> {
         }
 
         await_eviction(&client.node).await;
-        let records = self.records[self.done..end].iter_mut().zip(&self.requests[self.done..]);
-        let numbers = client.attachment().map_or(0, Attachment::first_request) + self.done as u64..;
-        let job = |((record, request), number): ((_, &OwnedRequest), _)| job_of(record, request.get(), number, client);
-        let jobs: Arc<[Job]> = records.zip(numbers).filter_map(job).collect();
-        let frames = if self.copied_bytes > client.node.options.request_bytes_max {
+        let numbers =
+            self.replay.as_ref().map_or(self.records.done() as u64, |replay| replay.number(self.records.done()))..;
+        let job = |((record, request), number)| job_of(record, request, number, client);
+        let jobs: Arc<[Job]> = self.records.until_mut(end).zip(numbers).filter_map(job).collect();
+        let frames = if self.memory.copied_bytes > client.node.options.request_bytes_max {
             vec![Frame::error(TOO_MANY_REPLIES); jobs.len()]
         } else {
             run(client, &jobs).await
@@ -122,7 +124,7 @@ impl Batch<'_> {
         note_remote_writes(client, &jobs[..frames.len()]);
 
         let repeats = frames.iter().any(is_moving) && Box::pin(Batch::may_repeat_jobs(client)).await;
-        self.take_replies(client, &jobs, frames, repeats);
+        self.take_replies(&jobs, frames, repeats);
         if repeats {
             Box::pin(self.handle_again(client, false)).await;
         }
@@ -131,7 +133,7 @@ impl Batch<'_> {
     async fn prove_login(&mut self, client: &mut Client, end: usize) {
         if let Err(error) = client.node.backend.barrier().await {
             let refusal = errors::write_error(&client.node.replication, errors::for_write(error));
-            return self.refuse_until(end, &refusal);
+            return self.records.refuse_until(end, &refusal);
         }
 
         self.handle_again(client, false).await;
@@ -142,30 +144,31 @@ impl Batch<'_> {
 
     /// A request keeps its step if it has not run yet, if it has met a hand-over that is over by
     /// now, or if it is a read that was refused only with the writes around it.
-    fn take_replies(&mut self, client: &Client, jobs: &[Job], frames: Vec<Frame>, repeats: bool) {
+    fn take_replies(&mut self, jobs: &[Job], frames: Vec<Frame>, repeats: bool) {
         let is_read = |job: &Job| job.work.passenger == Some(Passenger::Read);
         let has_run =
             |(job, reply): (&Job, &Frame)| if is_read(job) { reply.refusal().is_none() } else { may_have_run(reply) };
         let last_run = jobs.iter().zip(&frames).rposition(has_run);
         let has_writes = !jobs.iter().all(Job::is_read_only);
         let frames_count = frames.len();
-        self.last_call.note_progress(frames_count, jobs.len());
+        self.job_calls.note_progress(frames_count, jobs.len());
         let mut frames = frames.into_iter();
-        let sent = (self.done..).zip(&mut self.records[self.done..]).filter(|(_, record)| record.is_pending());
+        let first = self.records.done();
+        let sent = (first..).zip(&mut self.records[first..]).filter(|(_, record)| record.is_pending());
 
         for (number, ((position, record), job)) in sent.zip(jobs).enumerate() {
             let is_read_again = has_writes && is_read(job) && Some(number) > last_run;
             match frames.next().filter(|reply| !(is_read_again || repeats && is_moving(reply))) {
                 Some(reply) => {
                     let bytes = reply.size_bytes();
-                    self.copied_bytes += bytes;
-                    if let Some(attachment) = client.attachment().filter(|_| has_writes) {
-                        record.note_result(&mut attachment.allowance.lock(), bytes);
+                    self.memory.copied_bytes += bytes;
+                    if let Some(replay) = self.replay.as_ref().filter(|_| has_writes) {
+                        replay.note_result(record, bytes);
                     }
                     record.end_with(reply);
                 }
                 None if job.work.passenger.is_none() => record.step = Some(Step::Job(job.work.clone())),
-                None if number == frames_count => self.last_call.returned_at = Some(position),
+                None if number == frames_count => self.job_calls.returned_at = Some(position),
                 None => {}
             }
         }

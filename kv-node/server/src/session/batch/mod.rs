@@ -24,32 +24,33 @@ mod jobs;
 mod prerequisites;
 mod reads;
 mod record;
+mod records;
 pub(crate) mod writes;
 
-use std::mem;
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::future::BoxFuture;
 use kv_node_resp::{Frame, FrameExt};
 use kv_repl::health::Obstacle;
-use kv_store::{Index, Space};
+use kv_store::Index;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::debug;
 
-use self::jobs::LastCall;
+use self::jobs::JobCalls;
+use self::prerequisites::Awaited;
 pub(crate) use self::record::Record;
 pub(crate) use self::record::Step;
+pub(crate) use self::records::Records;
 use super::fence::Fence;
-use super::invariants::{broken, invariant};
-use super::outbox::Reply;
+use super::invariants::broken;
 use super::waiting::{is_pop, later};
 use super::{HANGUP_TIME, order};
 use crate::clients::buffers::{Buffer, Share};
 use crate::command::Peer;
 use crate::command::common::CommonChange;
-use crate::command::spec::{Handling, OwnedRequest, Spec};
+use crate::command::spec::{Handling, Spec};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::monitor::slow::Kind;
 use crate::node::Node;
@@ -92,94 +93,90 @@ enum Trip {
 }
 
 pub(crate) struct Batch<'a> {
-    pub(crate) requests: &'a [OwnedRequest],
-    /// One for each request that has been admitted. The session keeps the memory of the list.
-    pub(crate) records: &'a mut Vec<Record>,
-    /// The records before this position have no steps left.
-    pub(crate) done: usize,
-    /// The records before this position are counted in the histograms of their commands.
-    counted: usize,
-    /// The records whose replies the session sends next.
-    pub(crate) ready: Range<usize>,
-    wait: Option<Wait>,
-    pub(super) began: Instant,
+    pub(crate) records: Records<'a>,
     pub(crate) fence: Fence,
-    /// Whether the requests that may add data are [refused](super::shortage).
-    pub(super) is_out_of_memory: bool,
     /// Present if the client is behind a proxy.
     pub(crate) replay: Option<Replay>,
-
-    /// The memory of the replies that are not ready, as far as it is not shared with the store.
-    copied_bytes: usize,
-    /// Reports that memory, if it is large and the batch cannot stop.
-    share: Option<Share>,
-    /// The memory of the replies that were made on admission, since it last stopped to send them.
-    immediate_bytes: usize,
-    /// The memory that the nodes will probably keep for the writes that it has admitted since then.
-    pub(crate) kept_bytes: usize,
-    /// The permit of its last step, if this has read many elements. The session drops it once the
-    /// replies count in the outbox.
-    pub(super) permit: Option<OwnedSemaphorePermit>,
-
-    /// The position behind its last job.
-    jobs_end: usize,
-    last_call: LastCall,
-    /// The entry of its last write, unless it has waited for anything else since.
-    own_entry: Option<Index>,
-
-    /// Whether the last run may have changed keys.
-    pub(crate) has_written: bool,
-    /// Whether the subscriptions have all messages from before the next request.
-    has_messages: bool,
-    /// Present once it has waited for its node to check in: whether it has waited for a leader too.
-    check_in_wait: Option<bool>,
+    pub(super) began: Instant,
+    /// Whether the requests that may add data are [refused](super::shortage).
+    is_out_of_memory: bool,
+    wait: Option<Wait>,
+    memory: ReplyMemory,
+    written: Written,
+    job_calls: JobCalls,
+    awaited: Awaited,
     /// The change of users, functions or settings that the present request makes on all shards.
     common_change: Option<Box<CommonChange>>,
 }
 
+/// The memory of the replies that the session has not taken yet.
+#[derive(Default)]
+struct ReplyMemory {
+    /// Those of steps, as far as they share nothing with the store.
+    copied_bytes: usize,
+    /// Those that were made on admission, since the batch last stopped to send them.
+    immediate_bytes: usize,
+    /// Reports the memory, if it is large and the batch cannot stop.
+    share: Option<Share>,
+    /// The permit of the last step, if this has read many elements.
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+/// What the writes of a batch mean for the requests behind them.
+#[derive(Default)]
+struct Written {
+    /// Whether the last run may have changed keys.
+    has_changed_keys: bool,
+    /// The entry of the last write, unless the batch has waited for anything else since.
+    entry: Option<Index>,
+    /// Whether the subscriptions have all messages from before the next request.
+    are_messages_delivered: bool,
+}
+
+impl ReplyMemory {
+    /// Counts so many bytes as memory of the connection.
+    fn report(&mut self, client: &Client, bytes: usize) {
+        let new = || Share::new(&client.node.buffers, &client.connection, Buffer::Batch);
+        self.share.get_or_insert_with(new).set(bytes);
+    }
+}
+
 impl<'a> Batch<'a> {
-    /// A batch of these requests, which arrive now. `records` must be empty.
+    /// A batch of these requests, which arrive now.
     pub(super) fn new(
-        requests: &'a [OwnedRequest],
+        records: Records<'a>,
         client: &Client,
         fence: Fence,
-        records: &'a mut Vec<Record>,
         replay: Option<Replay>,
+        is_out_of_memory: bool,
     ) -> Self {
         let began = Instant::now();
         client.connection.is_active_at(began);
-        client.node.counters.commands.fetch_add(requests.len() as u64, Relaxed);
-        records.reserve_exact(requests.len());
+        client.node.counters.commands.fetch_add(records.requests.len() as u64, Relaxed);
 
         Batch {
-            requests,
             records,
-            done: 0,
-            counted: 0,
-            ready: 0..0,
-            wait: None,
-            began,
             fence,
-            is_out_of_memory: false,
             replay,
-            copied_bytes: 0,
-            share: None,
-            immediate_bytes: 0,
-            kept_bytes: 0,
-            permit: None,
-            jobs_end: 0,
-            last_call: LastCall::NONE,
-            own_entry: None,
-            has_written: false,
-            has_messages: false,
-            check_in_wait: None,
+            began,
+            is_out_of_memory,
+            wait: None,
+            memory: ReplyMemory::default(),
+            written: Written::default(),
+            job_calls: JobCalls::NONE,
+            awaited: Awaited::Nothing,
             common_change: None,
         }
     }
 
+    /// Call this once the replies so far count in the outbox.
+    pub(super) fn release_permit(&mut self) {
+        self.memory.permit = None;
+    }
+
     /// Whether it has stopped at a pop that waits for an element.
     pub(super) fn waits_for_element(&self) -> bool {
-        matches!(self.wait, Some(Wait::Reply(_))) && is_pop(self.requests[self.records.len() - 1].get())
+        matches!(self.wait, Some(Wait::Reply(_))) && is_pop(self.records.request(self.records.len() - 1))
     }
 
     /// Whether it has stopped at a request that waits by itself, possibly for ever.
@@ -193,40 +190,20 @@ impl<'a> Batch<'a> {
 
     /// Whether the last run may have changed keys.
     pub(super) fn has_written(&self) -> bool {
-        self.has_written
+        self.written.has_changed_keys
     }
 
     /// Whether the mailbox may have invalidations that must leave with the replies that are ready.
     pub(crate) fn has_invalidations(&self, client: &Client) -> bool {
-        self.has_written && client.tracking.is_some()
-    }
-
-    /// The replies that the last run has made.
-    pub(crate) fn ready(&self) -> impl ExactSizeIterator<Item = &Reply> {
-        self.records[self.ready.clone()].iter().map(|record| &record.reply)
-    }
-
-    /// How many requests have a reply, with those that are ready.
-    pub(crate) fn answered_count(&self) -> usize {
-        self.ready.end
-    }
-
-    /// The database that was selected before the next request without a reply, if that is admitted.
-    pub(crate) fn next_database(&self) -> Option<Space> {
-        self.records.get(self.ready.end).map(|record| record.database)
-    }
-
-    pub(crate) fn take_ready(&mut self) -> impl Iterator<Item = Reply> {
-        let records = self.records[self.ready.clone()].iter_mut();
-        records.map(|Record { reply, .. }| Reply { frame: mem::replace(&mut reply.frame, Frame::Null), ..*reply })
+        self.written.has_changed_keys && client.tracking.is_some()
     }
 
     /// Runs the requests up to the next one that waits. The caller must take the replies that are
     /// ready before the next run.
     pub(super) async fn run(&mut self, client: &mut Client) -> Next {
         // The client of a proxy has not got its invalidations at a stop.
-        self.has_written &= self.replay.is_some();
-        self.own_entry = None;
+        self.written.has_changed_keys &= self.replay.is_some();
+        self.written.entry = None;
         if let Some(wait) = self.wait.take() {
             self.end_wait(client, wait).await;
         }
@@ -256,7 +233,7 @@ impl<'a> Batch<'a> {
 
         let Some(end) = self.fence.closes_at.filter(|_| next != Next::Abort) else { return next };
         debug!(client = client.id(), answered_count = end, "closing a connection within a batch");
-        self.ready.end = end;
+        self.records.cut_ready_at(end);
         if !client.connection.has_hung_up() {
             if let Some(attachment) = client.attachment() {
                 attachment.end_with(Ending::Move);
@@ -268,39 +245,18 @@ impl<'a> Batch<'a> {
 
     /// Counts the replies that have become final, and makes them the next to be sent.
     fn make_ready(&mut self, client: &Client) {
-        let node = &client.node;
-        let end = if matches!(self.wait, Some(Wait::Reply(_))) { self.records.len() - 1 } else { self.skip_done() };
-        invariant(self.ready.end <= self.counted, "a reply has left before it was counted");
-        invariant(self.counted <= end, "a reply was counted before it was final");
-        self.ready = self.ready.end..end;
-        self.copied_bytes = 0;
-        self.share = None;
-        if self.counted < end {
-            self.count(node, end, self.began.elapsed());
-        }
+        let end = if self.waits_for_reply() { self.records.len() - 1 } else { self.records.skip_done() };
+        self.records.make_ready(&client.node, end, || self.began.elapsed());
+        self.memory.copied_bytes = 0;
+        self.memory.share = None;
         client.publish();
-
-        for (record, request) in self.records[self.ready.clone()].iter_mut().zip(&self.requests[self.ready.start..]) {
-            let reply = &mut record.reply;
-            if node.counters.note(&reply.frame)
-                && let Some(command) = reply.command.or(request.get().command.map(|command| command.number))
-            {
-                node.latencies.add_failed(command, reply.command.is_some());
-            }
-            if let Some(executed) = record.executed.take() {
-                node.count_transaction(&executed.commands, &reply.frame);
-            }
-            if !record.is_wanted {
-                reply.frame = Frame::Several(Vec::new());
-            }
-        }
     }
 
     async fn end_wait(&mut self, client: &mut Client, wait: Wait) {
         match wait {
             Wait::Pause => {
                 client.connection.activity.is_paused.store(true, Relaxed);
-                while admit::is_paused(client, self.requests[self.records.len()].get()) {
+                while admit::is_paused(client, self.records.request(self.records.len())) {
                     client.node.pause.changed().await;
                 }
                 client.connection.activity.is_paused.store(false, Relaxed);
@@ -309,7 +265,7 @@ impl<'a> Batch<'a> {
             Wait::Reply(answer) => self.await_reply(client, answer).await,
             // A pause may have begun since the writes were handled.
             Wait::Room => {
-                let has_writes = self.records[self.done..].iter().any(Record::will_write);
+                let has_writes = self.records.undone().iter().any(Record::will_write);
                 while has_writes && client.node.pause.paused().is_some() {
                     client.node.pause.changed().await;
                 }
@@ -323,7 +279,7 @@ impl<'a> Batch<'a> {
     /// Waits for the reply to the last request.
     async fn await_reply(&mut self, client: &mut Client, answer: BoxFuture<'static, Frame>) {
         let position = self.records.len() - 1;
-        let request = self.requests[position].get();
+        let request = self.records.request(position);
         let may_write = request.command.is_some_and(|command| command.may_write());
         // The clock of the timer that notices a hangup.
         let started = tokio::time::Instant::now();
@@ -335,7 +291,7 @@ impl<'a> Batch<'a> {
         if self.common_change.is_some() {
             Box::pin(self.finish_last(client)).await;
         }
-        self.has_written |= may_write;
+        self.written.has_changed_keys |= may_write;
         if let Some(replay) = &mut self.replay {
             replay.note_replies();
         }
@@ -356,9 +312,12 @@ impl<'a> Batch<'a> {
         let took = started.elapsed().saturating_sub(client.connection.activity.blocked_time.take());
         // `KV.WATCH` and the commands for operators wait by design.
         if request.command.is_some_and(|command| !command.name.starts_with("kv.")) {
-            client.node.slow.log(took, &self.requests[position..=position], || client.connection.address_and_name());
+            client
+                .node
+                .slow
+                .log(took, &self.records.requests[position..=position], || client.connection.address_and_name());
         }
-        self.count(&client.node, position + 1, took);
+        self.records.count(&client.node, position + 1, took);
         client.connection.is_active_at(Instant::now());
     }
 
@@ -372,21 +331,19 @@ impl<'a> Batch<'a> {
     async fn take_steps(&mut self, client: &mut Client, may_stop: bool) {
         loop {
             self.refuse_fenced();
-            let first = self.skip_done();
+            let first = self.records.skip_done();
             let Some(Record { step: Some(step), .. }) = self.records.get(first) else { return };
-            invariant(self.counted <= first, "a request with a step was counted as answered");
 
-            if self.copied_bytes > REPLIES_BYTES_MAX {
+            if self.memory.copied_bytes > REPLIES_BYTES_MAX {
                 // Tracking expects the reply to a read to leave with those of the requests behind
                 // it.
                 if may_stop && client.tracking.is_none() && self.fence.closes_at.is_none() {
                     self.wait = Some(Wait::Room);
                     return;
                 }
-                let new = || Share::new(&client.node.buffers, &client.connection, Buffer::Batch);
-                self.share.get_or_insert_with(new).set(self.copied_bytes);
+                self.memory.report(client, self.memory.copied_bytes);
             }
-            self.permit = None;
+            self.memory.permit = None;
 
             if matches!(step, Step::Outdated) {
                 Box::pin(self.fetch_rules(client, first)).await;
@@ -395,7 +352,7 @@ impl<'a> Batch<'a> {
             }
             if client.is_unsettled && matches!(step, Step::Read(_, Staleness::None) | Step::Write(_) | Step::Job(_)) {
                 if let Err(refusal) = Box::pin(order::settle(client)).await {
-                    self.refuse_until(self.records.len(), &refusal);
+                    self.records.refuse_until(self.records.len(), &refusal);
                     self.see_refusals(client, first..self.records.len());
                 }
                 continue;
@@ -426,8 +383,8 @@ impl<'a> Batch<'a> {
                 Trip::Jobs { end } => {
                     self.execute(client, end).await;
                     self.see_early_refusals(client, end);
-                    self.has_messages = false;
-                    self.own_entry = None;
+                    self.written.are_messages_delivered = false;
+                    self.written.entry = None;
                     Kind::Update
                 }
                 Trip::Answers => {
@@ -435,16 +392,19 @@ impl<'a> Batch<'a> {
                     Kind::Read
                 }
             };
-            self.has_written |= !matches!(kind, Kind::Read);
+            self.written.has_changed_keys |= !matches!(kind, Kind::Read);
 
-            let end = self.skip_done();
+            let end = self.records.skip_done();
             if let Some(replay) = self.replay.as_mut().filter(|_| end > first) {
                 replay.note_replies();
             }
             let took = started.elapsed();
             client.connection.is_active_at(started + took);
-            client.node.slow.note(kind, took, &self.requests[first..end], || client.connection.address_and_name());
-            self.count(&client.node, end, took);
+            client
+                .node
+                .slow
+                .note(kind, took, &self.records.requests[first..end], || client.connection.address_and_name());
+            self.records.count(&client.node, end, took);
             self.see_refusals(client, first..end);
         }
     }
@@ -452,7 +412,7 @@ impl<'a> Batch<'a> {
     /// Chooses the steps to take together with the next one.
     fn next_trip(&self, client: &Client, step: &Step) -> Trip {
         // A request that was handled again may have become a job.
-        let has_jobs = self.done < self.jobs_end || matches!(step, Step::Job(_));
+        let has_jobs = self.records.done() < self.job_calls.end || matches!(step, Step::Job(_));
         match *step {
             _ if has_jobs && let Some(end) = self.end_of_jobs(client) => Trip::Jobs { end },
             Step::Read(..) if let Some(end) = self.end_of_reads_and_writes(&client.node) => Trip::Writes { end },
@@ -475,19 +435,7 @@ impl<'a> Batch<'a> {
     fn must_send_before(&self, trip: &Trip) -> bool {
         let writes = Record::has_kept_result;
         self.replay.as_ref().is_some_and(|replay| replay.must_send_first())
-            && matches!(trip, Trip::Jobs { end } | Trip::Writes { end } if self.records[self.done..*end].iter().any(writes))
-    }
-
-    /// Returns the position of the first record with a step, or else the number of records.
-    fn skip_done(&mut self) -> usize {
-        self.done = self.end_of(|_| false);
-        self.done
-    }
-
-    /// The position of the first step that is not of a kind, or else the number of records.
-    fn end_of(&self, is_of_kind: impl Fn(&Step) -> bool) -> usize {
-        let is_passed = |record: &&Record| record.step.as_ref().is_none_or(&is_of_kind);
-        self.done + self.records[self.done..].iter().take_while(is_passed).count()
+            && matches!(trip, Trip::Jobs { end } | Trip::Writes { end } if self.records[self.records.done()..*end].iter().any(writes))
     }
 
     /// Notes what the refusals among these replies mean for the requests behind them.
@@ -495,8 +443,8 @@ impl<'a> Batch<'a> {
         for (Record { reply, .. }, position) in self.records[positions.clone()].iter().zip(positions) {
             if let Some(refusal) = reply.frame.refusal() {
                 client.is_unsettled |= reply.frame.is_unknown();
-                let may_have_written = || may_write_despite_close(self.records, self.requests, position);
-                self.fence.see(client, (position, self.requests[position].get()), refusal, may_have_written);
+                let may_have_written = || may_write_despite_close(&self.records, position);
+                self.fence.see(client, (position, self.records.request(position)), refusal, may_have_written);
             }
             if let Some(replay) = self.replay.as_mut().filter(|replay| replay.is_lost_in_replay(&reply.frame)) {
                 replay.note_replies();
@@ -507,8 +455,8 @@ impl<'a> Batch<'a> {
     /// Sees the refusals before `end` that stand behind a read that has kept its step. That read
     /// must not take later writes along past them.
     fn see_early_refusals(&mut self, client: &mut Client, end: usize) {
-        if self.skip_done() < end {
-            self.see_refusals(client, self.done..end);
+        if self.records.skip_done() < end {
+            self.see_refusals(client, self.records.done()..end);
         }
     }
 
@@ -517,30 +465,14 @@ impl<'a> Batch<'a> {
         if self.fence.is_open() {
             return;
         }
-        for (position, record) in self.records.iter_mut().enumerate().skip(self.done) {
+        let first = self.records.done();
+        for (position, record) in self.records.iter_mut().enumerate().skip(first) {
             if record.is_pending()
                 && let Some(refusal) = self.fence.refusal_of(position, record.will_write())
             {
                 record.end_with(refusal);
             }
         }
-    }
-
-    /// Refuses the pending requests before `end`.
-    fn refuse_until(&mut self, end: usize, refusal: &Frame) {
-        for record in self.records[self.done..end].iter_mut().filter(|record| record.is_pending()) {
-            record.end_with(refusal.clone());
-        }
-    }
-
-    /// Notes that the requests before `end` took this time, except those that are counted already.
-    fn count(&mut self, node: &Node, end: usize, took: Duration) {
-        for same in self.records[self.counted..end].chunk_by(|one, next| one.reply.command == next.reply.command) {
-            if let Some(command) = same[0].reply.command {
-                node.latencies.add(command, same.len(), took);
-            }
-        }
-        self.counted = end;
     }
 }
 
@@ -551,9 +483,9 @@ fn may_have_run(reply: &Frame) -> bool {
 }
 
 /// Whether a write of a batch may have run, or runs even if the connection closes at `position`.
-fn may_write_despite_close(records: &[Record], requests: &[OwnedRequest], position: usize) -> bool {
+fn may_write_despite_close(records: &Records<'_>, position: usize) -> bool {
     let writes = |command: &Spec| command.may_write() || command.handling.contains(Handling::RUNS_QUEUED);
-    records.iter().zip(requests).enumerate().any(|(at, (record, request))| {
+    records.iter().zip(records.requests).enumerate().any(|(at, (record, request))| {
         // A request that was only queued, or was refused by its handler, has no command.
         let is_write = record.reply.command.is_some() && request.get().command.is_some_and(writes);
         is_write && if record.is_pending() { at < position } else { may_have_run(&record.reply.frame) }

@@ -18,8 +18,7 @@ use crate::planted::{Mistake, rule};
 pub(super) enum Prerequisite {
     /// Only that the requests before it have their replies.
     EarlierReplies,
-    /// The node has checked in with the other shards, and knows a leader if that is needed.
-    CheckIn { needs_leader: bool },
+    CheckIn(Awaited),
     /// The connection has the messages from before the request.
     Messages,
     /// The node has the newest rules. Another node may have allowed what the known ones refuse.
@@ -28,6 +27,15 @@ pub(super) enum Prerequisite {
     Slot(Unsettled),
     /// The node has the changes of the other shards, so that the request comes after them.
     CommonChange(Box<CommonChange>),
+}
+
+/// What a node that has just started must have done. Each includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Awaited {
+    Nothing,
+    /// It has checked in with the other shards.
+    CheckIn,
+    CheckInAndLeader,
 }
 
 /// Whether the next request needs none of the prerequisites of [`Batch::prepare`].
@@ -47,7 +55,7 @@ impl Batch<'_> {
         let awaits_earlier =
             request.has_handling(Handling::CHANGES_USER) || request.has_handling(Handling::AWAITS_EARLIER);
         // Without pending requests, the client can take newer rules at no cost.
-        if awaits_earlier || self.skip_done() == self.records.len() {
+        if awaits_earlier || self.records.skip_done() == self.records.len() {
             self.meet(client, request, Prerequisite::EarlierReplies).await;
         }
         if request.has_handling(Handling::AWAITS_MESSAGES) && !client.needs_auth {
@@ -68,8 +76,9 @@ impl Batch<'_> {
     pub(super) async fn await_check_in(&mut self, client: &mut Client, request: Request<'_>) {
         let needs_leader = request.command.is_some_and(|command| slots::needs_check_in(client, command));
         let may_pass = command::is_for_anyone(request) && !command::is_login(request);
-        if !may_pass && self.check_in_wait < Some(needs_leader) {
-            self.meet(client, request, Prerequisite::CheckIn { needs_leader }).await;
+        let needed = if needs_leader { Awaited::CheckInAndLeader } else { Awaited::CheckIn };
+        if !may_pass && self.awaited < needed {
+            self.meet(client, request, Prerequisite::CheckIn(needed)).await;
         }
     }
 
@@ -80,10 +89,10 @@ impl Batch<'_> {
         let mut may_repeat = true;
         match prerequisite {
             Prerequisite::EarlierReplies => {}
-            Prerequisite::CheckIn { needs_leader } => {
-                self.check_in_wait = Some(needs_leader);
+            Prerequisite::CheckIn(needed) => {
+                self.awaited = needed;
                 if let Some(shards) = client.node.shards.clone() {
-                    shards.await_check_in(needs_leader).await;
+                    shards.await_check_in(needed == Awaited::CheckInAndLeader).await;
                     client.awaits_check_in = !shards.has_checked_in();
                 }
             }
@@ -103,11 +112,12 @@ impl Batch<'_> {
     async fn await_messages(&mut self, client: &mut Client, request: Request<'_>) {
         // The messages of this batch come before the request. Those of an earlier batch are not
         // awaited, because a new subscription would miss other messages meanwhile.
-        let has_own_messages = !(self.has_written && client.has_remote_passengers);
+        let has_own_messages = !(self.written.has_changed_keys && client.has_remote_passengers);
         if !rule(Mistake::UnsubscribedBeforeOwnWrites, has_own_messages) {
             Box::pin(await_passengers(client)).await;
         }
-        if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {
+        if command::ends_subscriptions(client, request) && !mem::replace(&mut self.written.are_messages_delivered, true)
+        {
             self.await_last_messages(client).await;
         }
         client.node.pubsub.catch_up_with_messages();
@@ -116,8 +126,7 @@ impl Batch<'_> {
     /// Delivers what was published before the next request, which ends subscriptions. A
     /// `SUBSCRIBE` behind it would miss messages meanwhile, so this gives way to further requests.
     async fn await_last_messages(&mut self, client: &Client) {
-        if self.requests[self.records.len()..].iter().all(|request| command::ends_subscriptions(client, request.get()))
-        {
+        if self.records.unadmitted().iter().all(|request| command::ends_subscriptions(client, request.get())) {
             tokio::select! {
                 biased;
                 () = client.connection.more_input() => {}

@@ -27,8 +27,8 @@ impl Batch<'_> {
         }
 
         let node = &*client.node;
-        let end = self.end_of(|step| matches!(step, Step::Read(_, staleness) if *staleness == accepted));
-        for record in &mut self.records[self.done..end] {
+        let end = self.records.end_of(|step| matches!(step, Step::Read(_, staleness) if *staleness == accepted));
+        for (record, _) in self.records.until_mut(end) {
             if let Some(Step::Read(read, _)) = &mut record.step
                 && let Some(preparation) = read.preparation.take()
             {
@@ -44,7 +44,7 @@ impl Batch<'_> {
             waited = Box::pin(node.replication.advance_clock(client.rules.version)).await;
         }
         if let Err(refusal) = waited {
-            return self.refuse_until(end, &refusal);
+            return self.records.refuse_until(end, &refusal);
         }
 
         // Reads that accept an old state need no entry: they use this node's clock.
@@ -56,8 +56,8 @@ impl Batch<'_> {
             queued = Box::pin(self.queue_searches(node, end)).await;
         }
         let needs_turn = |(read, _): (&Read, _)| (cost >= LONG || !read.is_on_strings()) && read.question.is_none();
-        if is_long && self.permit.is_none() && self.reads(end).any(needs_turn) {
-            self.permit = Some(Box::pin(node.buffers.admit_read(cost >= LONG)).await);
+        if is_long && self.memory.permit.is_none() && self.reads(end).any(needs_turn) {
+            self.memory.permit = Some(Box::pin(node.buffers.admit_read(cost >= LONG)).await);
         }
 
         let mut is_current = false;
@@ -93,7 +93,7 @@ impl Batch<'_> {
         let searches: Vec<_> =
             self.reads(end).filter_map(|(read, request)| Some((read.question?, &request.args[2..]))).collect();
         let time = || searches.iter().map(|(question, words)| node.indexes.time_of(*question, words)).max();
-        self.permit = node.buffers.admit_search(|| time().unwrap_or_default()).await;
+        self.memory.permit = node.buffers.admit_search(|| time().unwrap_or_default()).await;
         queued_at.elapsed()
     }
 
@@ -105,16 +105,15 @@ impl Batch<'_> {
     /// Whether this node's state has an entry of this batch. That was appended after all requests
     /// of the batch had arrived, so every write that was confirmed before them precedes it.
     fn has_own_entry(&self, node: &Node) -> bool {
-        let Some(entry) = self.own_entry.filter(|entry| *entry != Index::ZERO) else { return false };
+        let Some(entry) = self.written.entry.filter(|entry| *entry != Index::ZERO) else { return false };
         // A state that has diverged is replaced by an older one.
         !is_hindered(node) && node.backend.replica().is_some_and(|replica| replica.summary().applied >= entry)
     }
 
     /// The reads before `end`, with their requests.
     fn reads(&self, end: usize) -> impl Iterator<Item = (&Read, Request<'_>)> + Clone {
-        let records = self.records[self.done..end].iter().zip(&self.requests[self.done..]);
-        records.filter_map(|(record, request)| match &record.step {
-            Some(Step::Read(read, _)) => Some((read, request.get())),
+        self.records.until(end).filter_map(|(record, request)| match &record.step {
+            Some(Step::Read(read, _)) => Some((read, request)),
             _ => None,
         })
     }
@@ -123,16 +122,16 @@ impl Batch<'_> {
     fn read_some(&mut self, node: &Node, view: &ReadView, end: usize, queued: Duration) {
         view.prefetch(self.reads(end).flat_map(|(read, request)| likely_keys(read, request)).take(QUICK_COST_MAX));
 
-        let mut view = CountedView::new(view, node).after(self.copied_bytes);
+        let mut view = CountedView::new(view, node).after(self.memory.copied_bytes);
         view.waited = queued;
-        for record in &mut self.records[self.done..end] {
+        for (record, _) in self.records.until_mut(end) {
             let Some(Step::Read(read, _)) = record.step.take() else { continue };
             record.reply.frame = read.run(&view);
-            if view.copied_bytes() > self.copied_bytes + REPLIES_BYTES_MAX {
+            if view.copied_bytes() > self.memory.copied_bytes + REPLIES_BYTES_MAX {
                 break;
             }
         }
-        self.copied_bytes = view.copied_bytes();
+        self.memory.copied_bytes = view.copied_bytes();
     }
 }
 

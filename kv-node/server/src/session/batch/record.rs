@@ -15,7 +15,7 @@ use kv_store::{Outcome, Space};
 use crate::command::spec::{Flags, Request};
 use crate::command::{self, Executed, Handled, MakeReply, Read, Report, Scope, SessionAction, TransactionStep, Write};
 use crate::jobs::{Address, Origin, Work};
-use crate::node::client::Client;
+use crate::node::client::{Client, Planning};
 use crate::replication::staleness::Staleness;
 use crate::session::audit::Audited;
 use crate::session::outbox::Reply;
@@ -54,13 +54,21 @@ impl Record {
 
     /// Calls the handler of the request, which gives the record a step or a reply. Returns the
     /// number of the command unless it was refused or queued, and what only the session can do.
-    pub(super) fn plan(&mut self, client: &mut Client, request: Request<'_>) -> (Option<u16>, Option<SessionAction>) {
+    pub(super) fn plan(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        planning: Planning,
+    ) -> (Option<u16>, Option<SessionAction>) {
+        client.planning = planning;
         let Handled { action, command, has_tracked_script } = command::receive(client, request);
         let scope = &mut Pipelined { record: self, client, has_tracked_script };
-        match action {
-            Ok(action) => (command, action.run(scope, client, request)),
-            Err(error) => (command, scope.refuse(error)),
-        }
+        let left = match action {
+            Ok(action) => action.run(scope, client, request),
+            Err(error) => scope.refuse(error),
+        };
+        client.planning = Planning::Usual;
+        (command, left)
     }
 
     /// Whether the request has yet to take effect.

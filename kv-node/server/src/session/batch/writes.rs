@@ -8,7 +8,6 @@ use kv_node_resp::{Code, Effect, Frame, FrameExt};
 use kv_store::Outcome;
 
 use super::{Batch, Step, is_hindered, may_have_run};
-use crate::clients::buffers::{Buffer, Share};
 use crate::command::spec::Request;
 use crate::command::{LONG, LoggedRead, MakeReply, Read, SharedCollections};
 use crate::jobs::REPLIES_BYTES_MAX;
@@ -31,12 +30,12 @@ impl Batch<'_> {
     pub(super) async fn write(&mut self, client: &mut Client, end: usize) {
         await_eviction(&client.node).await;
 
-        let mut ops = Vec::with_capacity(end - self.done);
-        for (record, request) in self.records[self.done..end].iter_mut().zip(&self.requests[self.done..]) {
+        let mut ops = Vec::with_capacity(end - self.records.done());
+        for (record, request) in self.records.until_mut(end) {
             match &mut record.step {
                 Some(Step::Write(write)) => ops.push(mem::take(&mut write.op)),
                 Some(Step::Read(read, _)) => {
-                    let keys = request.get().keys().unwrap_or_default();
+                    let keys = request.keys().unwrap_or_default();
                     ops.push(read.op(&keys));
                 }
                 _ => {}
@@ -44,22 +43,24 @@ impl Batch<'_> {
         }
 
         let own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
-        let owners = self.owner(client).map(|owner| self.ownerships(client, owner, &ops));
+        let owners = self.replay.as_ref().and_then(|replay| replay.ownerships(&self.records, client, &ops));
         let ops_count = ops.len();
         let written = client.node.replication.write(ops, owners, client.rules.version).await;
         invariant(written.len() == ops_count, "a write would get no reply, or that of another");
 
         let last_entry = written.last().and_then(|last| last.as_ref().ok()).map(|(_, entry)| *entry);
-        self.own_entry = last_entry.filter(|_| own.is_some() || end < self.records.len());
+        self.written.entry = last_entry.filter(|_| own.is_some() || end < self.records.len());
         if let Some((mut own, tracking)) = own.zip(client.tracking.as_mut()) {
             own.entries = entries_of(&written).collect();
             tracking.end_writes(own);
         }
 
         let outcomes = client.node.replication.outcomes_of(written);
-        self.note_outcomes(client, &outcomes);
+        if let Some(replay) = &self.replay {
+            replay.note_outcomes(&self.records, &outcomes);
+        }
         let last_run = outcomes.iter().rposition(|outcome| outcome.as_ref().err().is_none_or(may_have_run));
-        let records = self.records[self.done..end].iter_mut().zip(&self.requests[self.done..]);
+        let records = self.records.until_mut(end);
         let submitted = records.filter(|(record, _)| record.is_pending());
         let mut is_outdated = false;
         for (number, ((record, request), outcome)) in submitted.zip(outcomes).enumerate() {
@@ -67,9 +68,10 @@ impl Batch<'_> {
                 Some(Step::Write(write)) => (write.reply, write.elements_cost),
                 Some(Step::Read(read, _)) if Some(number) <= last_run => {
                     let elements_cost = (!read.is_on_strings()).then_some(0);
-                    (reply_to(read, request.get(), &client.node), elements_cost)
+                    (reply_to(read, request, &client.node), elements_cost)
                 }
-                // What refuses writes, such as a full disk, may not refuse a barrier.
+                // The writes were refused, for example by a full disk. This read needs no disk, so
+                // it keeps its step and runs by itself.
                 read => {
                     record.step = read;
                     continue;
@@ -92,7 +94,7 @@ impl Batch<'_> {
             }
         }
 
-        if self.skip_done() < end {
+        if self.records.skip_done() < end {
             self.make_answers(client).await;
         }
         if is_outdated {
@@ -103,20 +105,20 @@ impl Batch<'_> {
     /// Makes the replies to logged reads of collections, until they have grown large.
     pub(super) async fn make_answers(&mut self, client: &Client) {
         let node = &client.node;
-        let bytes_max = self.copied_bytes + REPLIES_BYTES_MAX;
-        let end = self.end_of(|step| matches!(step, Step::Answer(..)));
+        let bytes_max = self.memory.copied_bytes + REPLIES_BYTES_MAX;
+        let end = self.records.end_of(|step| matches!(step, Step::Answer(..)));
 
-        for record in &mut self.records[self.done..end] {
+        for (record, _) in self.records.until_mut(end) {
             let Some(Step::Answer(reply, outcome, cost)) = record.step.take() else { continue };
-            if cost > LOGGED_COST_MAX && self.permit.is_none() {
-                self.permit = Some(node.buffers.admit_read(cost >= LONG).await);
+            if cost > LOGGED_COST_MAX && self.memory.permit.is_none() {
+                self.memory.permit = Some(node.buffers.admit_read(cost >= LONG).await);
             }
 
             let lost = || Frame::Refused(Code::Unknown.because(REPLY_LOST).with(Effect::ReplyLost));
             record.reply.frame =
-                if self.copied_bytes <= node.options.request_bytes_max { reply(outcome) } else { lost() };
-            self.copied_bytes += record.reply.frame.owned_bytes();
-            if self.copied_bytes > bytes_max {
+                if self.memory.copied_bytes <= node.options.request_bytes_max { reply(outcome) } else { lost() };
+            self.memory.copied_bytes += record.reply.frame.owned_bytes();
+            if self.memory.copied_bytes > bytes_max {
                 break;
             }
         }
@@ -126,7 +128,7 @@ impl Batch<'_> {
     /// nothing at first, but may be the last copies by now.
     pub(in crate::session) fn count_shared_collections(&mut self, client: &Client) {
         let mut sizes = HashMap::new();
-        let answers = self.records[self.done..].iter().filter_map(|record| match record.step.as_ref()? {
+        let answers = self.records.undone().iter().filter_map(|record| match record.step.as_ref()? {
             Step::Answer(_, Outcome::Transaction { outcomes, .. }, _) => Some(&outcomes[..]),
             Step::Answer(_, outcome, _) => Some(std::slice::from_ref(outcome)),
             _ => None,
@@ -138,27 +140,26 @@ impl Batch<'_> {
             }
         }
 
-        let new = || Share::new(&client.node.buffers, &client.connection, Buffer::Batch);
-        self.share.get_or_insert_with(new).set(sizes.values().sum());
+        self.memory.report(client, sizes.values().sum());
     }
 
     /// The end of the writes that the next steps, which are reads, can join to save a barrier.
     pub(super) fn end_of_reads_and_writes(&self, node: &Node) -> Option<usize> {
-        let behind = self.records.get(self.end_of(|step| matches!(step, Step::Read(_, Staleness::None))))?;
+        let behind = self.records.get(self.records.end_of(|step| matches!(step, Step::Read(_, Staleness::None))))?;
         let can_join =
             matches!(behind.step, Some(Step::Write(_))) && !self.is_state_current(node) && !is_hindered(node);
-        can_join.then(|| self.end_of_writes(node)).filter(|end| *end > self.done)
+        can_join.then(|| self.end_of_writes(node)).filter(|end| *end > self.records.done())
     }
 
     /// The end of the last write that can be submitted together with the next step.
     pub(super) fn end_of_writes(&self, node: &Node) -> usize {
-        let mut end = self.done;
+        let mut end = self.records.done();
         let mut read_keys = 0;
         let mut read_cost = 0usize;
         let mut sharing = SharedCollections::default();
         let mut pinned = self.replay.as_ref().map(|_| Pinned::default());
 
-        for (position, record) in (self.done..).zip(&self.records[self.done..]) {
+        for (position, record) in (self.records.done()..).zip(self.records.undone()) {
             match &record.step {
                 None if self.ends_trip(record) => break,
                 None => {}
@@ -168,14 +169,16 @@ impl Batch<'_> {
                     } else {
                         sharing.add_write(&write.op)
                     }
-                    if position > self.done && (sharing.is_full() || node.replication.is_worth_preparing(&write.op)) {
+                    if position > self.records.done()
+                        && (sharing.is_full() || node.replication.is_worth_preparing(&write.op))
+                    {
                         break;
                     }
                     (end, read_keys, read_cost) = (position + 1, 0, 0);
                 }
                 // A read behind the last write need not be an op.
                 Some(Step::Read(read, _)) => {
-                    let request = self.requests[position].get();
+                    let request = self.records.request(position);
                     let Some(keys) = read.keys(request).filter(|_| read.can_be_logged()) else { break };
                     (read_keys, read_cost) = (read_keys + keys.len(), read_cost.saturating_add(read.estimate(node)));
                     sharing.add_read(read, keys.len());
