@@ -21,9 +21,10 @@ const MIB: usize = 1 << 20;
 const MOMENT: Duration = Duration::from_millis(10);
 
 /// Answers discovery, and hands the links of clients to the test.
-struct Leader(mpsc::UnboundedSender<Link>);
+struct Leader(mpsc::UnboundedSender<LeaderEnd>);
 
-struct Link {
+/// The leader's end of a link, before it has answered the hello.
+struct LeaderEnd {
     stream: DuplexStream,
     hello: ClientHello,
 }
@@ -39,7 +40,7 @@ impl Dialer for Leader {
             let argument = request.splitn(5, |byte| *byte == b'\n').last().unwrap().strip_suffix(b"\r\n").unwrap();
             if let Hello::Client(hello) = Hello::decode(argument).unwrap() {
                 assert_eq!(known, endpoint, "a link must not look the name up");
-                return drop(links.send(Link { stream, hello }));
+                return drop(links.send(LeaderEnd { stream, hello }));
             }
 
             let status = Status { term: 1, leads: true, cluster: "x".into(), ..Status::default() };
@@ -73,7 +74,7 @@ fn output(bytes: usize, has_only_messages: bool) -> BytesMut {
     frame
 }
 
-impl Link {
+impl LeaderEnd {
     async fn attach(mut self) -> DuplexStream {
         if self.hello.resumes {
             self.stream.write_all(&encoded(&ToProxy::Ready)).await.unwrap();
@@ -85,7 +86,7 @@ impl Link {
 
 struct World {
     proxy: Arc<Proxy>,
-    links: mpsc::UnboundedReceiver<Link>,
+    links: mpsc::UnboundedReceiver<LeaderEnd>,
 }
 
 impl World {
@@ -107,7 +108,7 @@ impl World {
         near
     }
 
-    async fn next_link(&mut self) -> Link {
+    async fn next_link(&mut self) -> LeaderEnd {
         timeout(Duration::from_secs(60), self.links.recv()).await.expect("the proxy opens a link").unwrap()
     }
 
