@@ -36,6 +36,11 @@ impl Bookmark {
         !self.token.is_empty()
     }
 
+    /// Whether any link has got input that has no final answer yet.
+    pub(crate) fn has_sent_more(&self) -> bool {
+        self.sent_until > self.offset
+    }
+
     pub(crate) fn update(&mut self, output: &Output<'_>, values: &SharedValues, now: Instant) -> Result<(), Malformed> {
         for change in Change::decode_all(output.changes)? {
             match change {
@@ -56,7 +61,7 @@ impl Bookmark {
     pub(crate) async fn send(&self, link: &mut Link) -> io::Result<()> {
         let silence_ms = self.arrived.elapsed().as_millis() as u64;
         let items_count = self.items.len() as u64;
-        let has_sent_more = self.sent_until > self.offset;
+        let has_sent_more = self.has_sent_more();
         link.put(ToNode::Resume { offset: self.offset, silence_ms, items_count, has_sent_more, token: &self.token });
         for (key, value) in &self.items {
             link.send_item(key, value).await?;

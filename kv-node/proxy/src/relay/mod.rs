@@ -63,12 +63,45 @@ pub(crate) struct Relay<'a> {
     bookmark: Bookmark,
     /// What was left of [`TRUST_TIME`] when the client was accepted.
     trust_time: Duration,
+    attempts: Attempts,
+}
+
+/// The links that have not helped a client. They decide how long it pauses, and when it is closed.
+struct Attempts {
     /// When a node has last served the client. A mere attach does not count.
     served_at: Instant,
-    /// How many links have been opened since.
-    attempts_count: u32,
-    /// The term and the offset at which the last links have ended, and the number of these links.
-    fruitless: ((u64, u64), u32),
+    /// How many links have been opened since the last answer.
+    opened_count: u32,
+    /// The term and the offset at which the last link has ended.
+    ended_at: (u64, u64),
+    /// How many links in a row have ended there again, with a request under way.
+    fruitless_count: u32,
+}
+
+impl Attempts {
+    /// Counts a new link, and returns the pause before it.
+    fn begin(&mut self) -> Duration {
+        // Each link may get some output, and still never get past one request.
+        let failures_count = self.opened_count.max(self.fruitless_count);
+        self.opened_count += 1;
+        match failures_count {
+            0 => Duration::ZERO,
+            count => (RETRY_PAUSE_MIN * (1 << count.min(8))).min(RETRY_PAUSE_MAX),
+        }
+    }
+
+    fn note_answer(&mut self, now: Instant) {
+        self.served_at = now;
+        self.opened_count = 0;
+    }
+
+    /// A link of this term has ended. One that has lasted was not refused.
+    fn end(&mut self, term: u64, bookmark: &Bookmark, has_lasted: bool) {
+        let place = (term, bookmark.offset);
+        let is_fruitless = self.ended_at == place && bookmark.has_sent_more() && !has_lasted;
+        self.fruitless_count = if is_fruitless { self.fruitless_count + 1 } else { 0 };
+        self.ended_at = place;
+    }
 }
 
 /// Why the connection of a client ends.
@@ -141,9 +174,7 @@ impl<'a> Relay<'a> {
             hello: new_hello(proxy, arrival.is_remote),
             bookmark: Bookmark::new(),
             trust_time: TRUST_TIME.saturating_sub(arrival.waited_max),
-            served_at: Instant::now(),
-            attempts_count: 0,
-            fruitless: Default::default(),
+            attempts: Attempts { served_at: Instant::now(), opened_count: 0, ended_at: (0, 0), fruitless_count: 0 },
         }
     }
 
@@ -158,6 +189,7 @@ impl<'a> Relay<'a> {
             End::Failed(cause, reason) => {
                 warn!(client = address, cause = cause.name(), reason, "closed the connection of a client");
                 self.proxy.metrics.count_closed(cause);
+                // An orderly close would wait for the client to read its output.
                 if cause == Cause::SlowClient {
                     return Some(Closing { cause, reason });
                 }
@@ -183,7 +215,9 @@ impl<'a> Relay<'a> {
                     let leader = attached.leader.clone();
                     let began = Instant::now();
                     let detach = self.pump(attached).await;
-                    self.count_fruitless(leader.term, began.elapsed());
+                    let has_lasted = began.elapsed() >= self.proxy.options.pause_max;
+                    self.attempts.end(leader.term, &self.bookmark, has_lasted);
+                    // A token means nothing to another shard, or to a restored cluster.
                     if self.bookmark.has_token() {
                         self.route.cluster = Some(leader.cluster);
                     }
@@ -205,19 +239,12 @@ impl<'a> Relay<'a> {
                     Cause::NotResumable,
                     "it lost its node at a request or in a state that cannot be resumed",
                 );
-            } else if self.served_at.elapsed() >= self.proxy.options.pause_max {
+            } else if self.attempts.served_at.elapsed() >= self.proxy.options.pause_max {
                 return failed(Cause::NoLeader, "no leader has served it within --max-pause");
-            } else if self.fruitless.1 > FRUITLESS_COUNT_MAX {
+            } else if self.attempts.fruitless_count > FRUITLESS_COUNT_MAX {
                 return failed(Cause::Refused, "the leader keeps refusing one of its requests");
             }
         }
-    }
-
-    /// A link of this term has ended, after this time. One that has lasted was not refused.
-    fn count_fruitless(&mut self, term: u64, age: Duration) {
-        let place = (term, self.bookmark.offset);
-        let is_same = self.fruitless.0 == place && self.bookmark.sent_until > self.bookmark.offset;
-        self.fruitless = (place, if is_same && age < self.proxy.options.pause_max { self.fruitless.1 + 1 } else { 0 });
     }
 
     fn is_resumable(&self) -> bool {
@@ -226,7 +253,7 @@ impl<'a> Relay<'a> {
 
     /// Whether the client has left, and its input must not be sent on a new link.
     fn has_client_given_up(&self) -> bool {
-        let is_trusted = !self.bookmark.has_token() && self.served_at.elapsed() < self.trust_time;
+        let is_trusted = !self.bookmark.has_token() && self.attempts.served_at.elapsed() < self.trust_time;
         self.client.has_ended && !is_trusted || self.proxy.stopping.is_cancelled()
     }
 
@@ -245,15 +272,11 @@ impl<'a> Relay<'a> {
     async fn attach(&mut self) -> Result<Attached, Detach> {
         self.hello.attempt += 1;
         self.hello.resumes = self.bookmark.has_token();
-        let pause = match self.attempts_count.max(self.fruitless.1) {
-            0 => Duration::ZERO,
-            count => (RETRY_PAUSE_MIN * (1 << count.min(8))).min(RETRY_PAUSE_MAX),
-        };
-        self.attempts_count += 1;
+        let pause = self.attempts.begin();
+        let deadline = self.attempts.served_at + self.proxy.options.pause_max;
 
         let trust_time = if self.hello.resumes { Duration::ZERO } else { self.trust_time };
-        let Relay { proxy, leaders, route, client, hello, bookmark, served_at, .. } = self;
-        let deadline = *served_at + proxy.options.pause_max;
+        let Relay { proxy, leaders, route, client, hello, bookmark, .. } = self;
         let opened = tokio::select! {
             biased;
             ended = wait_for_end(client, trust_time) => ended.map(|()| None).map_err(client_is_gone),
@@ -262,6 +285,7 @@ impl<'a> Relay<'a> {
         };
 
         match opened? {
+            // The client may have left while the link was being opened.
             Some((link, leader)) if !self.has_client_given_up() => {
                 self.client.rewind();
                 self.proxy.metrics.resumes.fetch_add(self.hello.resumes.into(), Relaxed);

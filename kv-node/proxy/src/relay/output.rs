@@ -42,6 +42,14 @@ pub(super) struct Arrivals {
     above_soft_limit: Standstill,
 }
 
+impl Arrivals {
+    /// Returns the number of frames that the next input acknowledges.
+    pub(super) fn acknowledge(&mut self) -> u64 {
+        self.must_acknowledge = false;
+        self.frames_count
+    }
+}
+
 #[derive(Default)]
 enum Stage {
     /// The link's next bytes are a frame.
@@ -158,6 +166,7 @@ impl Relay<'_> {
         let Attached { link, arrivals, .. } = attached;
         let Some((frame, length)) = ToProxy::decode(link.received(), FRAME_BYTES_MAX)? else { return Ok(false) };
         let output = match frame {
+            // A node that answers input which it has not got is malformed.
             ToProxy::Output(output) if output.offset <= self.client.sent_until() => output,
             ToProxy::MessageLimit(limit) => {
                 arrivals.message_limit = limit;
@@ -187,9 +196,9 @@ impl Relay<'_> {
         self.bookmark.update(output, &self.proxy.values, now)?;
         self.bookmark.is_resumable = false;
         self.client.drop_until(output.offset);
+        // The first frame comes with every attach, so it shows no progress.
         if arrivals.frames_count > 0 {
-            self.served_at = now;
-            self.attempts_count = 0;
+            self.attempts.note_answer(now);
         }
 
         arrivals.input_limit = output.limit;

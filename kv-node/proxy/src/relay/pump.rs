@@ -31,15 +31,22 @@ pub(super) struct Attached {
     pub(super) link: Link,
     pub(super) leader: Leader,
     pub(super) arrivals: Arrivals,
-    /// How many output frames the node knows to be whole.
-    acknowledged_count: u64,
-    /// The offset at the last look, if the input was full then, and whether it was the same before.
-    full_at: Option<(u64, bool)>,
+    congestion: Congestion,
     sending: Sending,
     /// Whether there is a later leader.
     is_deposed: bool,
     /// It has changed if the node lacks the present ports.
     ports: watch::Receiver<ShardPorts>,
+}
+
+/// Whether the client's input was full at the last looks, and the bookmark's offset then.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Congestion {
+    Clear,
+    /// It was full at the last look. An answer may still make room.
+    Full(u64),
+    /// It was full at two looks, and nothing was answered between them.
+    Stuck(u64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,8 +65,7 @@ impl Attached {
             link,
             leader,
             arrivals: Arrivals::default(),
-            acknowledged_count: 0,
-            full_at: None,
+            congestion: Congestion::Clear,
             sending: Sending::Open,
             is_deposed: false,
             ports,
@@ -87,10 +93,12 @@ impl Relay<'_> {
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         let pumping = poll_fn(|context| -> Poll<Result<Infallible, Detach>> {
+            // A future that has completed must not be polled again.
             attached.is_deposed = attached.is_deposed || deposed.as_mut().poll(context).is_ready();
             self.client.has_ended = self.client.has_ended || stopping.as_mut().poll(context).is_ready();
             self.step_until_idle(&mut attached, context)?;
 
+            // A client that cannot resume stays, because the former leader may still answer it.
             if attached.is_deposed && self.is_resumable() {
                 return Poll::Ready(Err(io::Error::other("there is a later leader").into()));
             }
@@ -133,7 +141,7 @@ impl Relay<'_> {
         }
 
         // A request that is too large to keep must still go through.
-        let is_stuck = attached.full_at.is_some_and(|full_at| full_at == (self.bookmark.offset, true));
+        let is_stuck = attached.congestion == Congestion::Stuck(self.bookmark.offset);
         if is_stuck && self.client.is_input_full() && self.client.unsent_bytes() == 0 {
             self.client.drop_until(self.client.sent_until());
         }
@@ -151,17 +159,15 @@ impl Relay<'_> {
 
         let Arrivals { frames_count, must_acknowledge, input_limit, .. } = attached.arrivals;
         let has_input = self.client.unsent_bytes() > 0;
-        let is_due = must_acknowledge && attached.acknowledged_count < frames_count;
         match attached.sending {
+            // A link without a token may be a late attach, which must execute nothing.
             Sending::Open if frames_count == 0 => return Poll::Ready(Ok(false)),
-            Sending::Open if has_input && self.client.sent_until() < input_limit || is_due => {
+            Sending::Open if has_input && self.client.sent_until() < input_limit || must_acknowledge => {
                 if let Some(host) = self.ports_host {
                     attached.put_ports(host);
                 }
                 let bytes = self.client.take_unsent(input_limit);
-                attached.link.put(ToNode::Input { acknowledged: frames_count, bytes });
-                attached.acknowledged_count = frames_count;
-                attached.arrivals.must_acknowledge = false;
+                attached.link.put(ToNode::Input { acknowledged: attached.arrivals.acknowledge(), bytes });
                 self.bookmark.sent_until = self.bookmark.sent_until.max(self.client.sent_until());
             }
             Sending::Open if self.client.has_ended && !has_input => {
@@ -180,9 +186,12 @@ impl Relay<'_> {
 
     fn check_timeouts(&mut self, attached: &mut Attached) -> Result<(), Detach> {
         let offset = self.bookmark.offset;
-        let was_same = attached.full_at.is_some_and(|(before, _)| before == offset);
         let is_full = self.client.is_input_full() || !self.client.has_input_from(offset);
-        attached.full_at = is_full.then_some((offset, was_same));
+        attached.congestion = match attached.congestion {
+            _ if !is_full => Congestion::Clear,
+            Congestion::Full(before) | Congestion::Stuck(before) if before == offset => Congestion::Stuck(offset),
+            _ => Congestion::Full(offset),
+        };
 
         let now = Instant::now();
         self.check_reading(attached, now)?;
@@ -190,11 +199,11 @@ impl Relay<'_> {
         // may be dormant.
         let has_leader = matches!(self.leaders.borrow().of(&attached.leader.cluster), Leadership::Known(_));
         if self.flow(attached) != Flow::Open || has_leader && !attached.is_deposed {
-            self.served_at = now;
+            self.attempts.served_at = now;
         }
 
         // A leader that still answers discovery may just be busy with a long request.
-        let silence = now - self.served_at;
+        let silence = now - self.attempts.served_at;
         if attached.is_deposed && silence > SILENCE_MAX || silence > self.proxy.options.pause_max && !has_leader {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the node is silent").into());
         }
