@@ -56,6 +56,11 @@ impl Backlog {
         }
     }
 
+    /// The bytes that the client must not get yet.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.queue.len() - self.released_bytes
+    }
+
     /// Includes the rest of the frame that is held.
     pub(crate) fn memory_bytes(&self) -> usize {
         let queue_bytes = self.queue.memory_bytes().max(self.released_bytes.saturating_add(self.frame_bytes));
@@ -64,6 +69,7 @@ impl Backlog {
 
     /// Counts a frame of this length as memory, until it is released or dropped.
     pub(crate) fn reserve(&mut self, frame_bytes: usize) {
+        assert_eq!(self.held_bytes(), 0, "two frames would be released as one");
         self.frame_bytes = frame_bytes;
     }
 
@@ -74,7 +80,11 @@ impl Backlog {
 
     /// Lets the client have the bytes that are held.
     pub(crate) fn release(&mut self, content: Content) {
-        let bytes = self.queue.len() - self.released_bytes;
+        let bytes = self.held_bytes();
+        if self.frame_bytes > 0 {
+            assert_eq!(bytes, self.frame_bytes, "the client would get other bytes than the token says");
+        }
+
         if content == Content::Messages && bytes > 0 {
             let start = self.written_bytes + self.released_bytes as u64;
             match self.messages.back_mut() {
@@ -125,6 +135,7 @@ impl Backlog {
     }
 
     fn advance(&mut self, bytes: usize) {
+        assert!(bytes <= self.released_bytes, "the client would have bytes that no token covers");
         self.queue.advance(bytes);
         self.released_bytes -= bytes;
         self.written_bytes += bytes as u64;
@@ -137,6 +148,7 @@ impl Backlog {
                 self.messages.pop_front();
             }
         }
+        assert!(self.message_bytes <= self.released_bytes, "messages that were read would count against the limit");
     }
 
     /// Frees the memory that is kept for further output.

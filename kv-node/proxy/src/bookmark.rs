@@ -59,6 +59,9 @@ impl Bookmark {
 
     /// Gives a link the frames with which it resumes. The last ones leave with its next send.
     pub(crate) async fn send(&self, link: &mut Link) -> io::Result<()> {
+        assert!(self.has_token(), "the node would have nothing to resume from");
+        assert!(self.offset <= self.sent_until, "a resume would skip requests that no node has got");
+
         let silence_ms = self.arrived.elapsed().as_millis() as u64;
         let items_count = self.items.len() as u64;
         let has_sent_more = self.has_sent_more();

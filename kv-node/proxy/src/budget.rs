@@ -68,15 +68,18 @@ impl<'a> Share<'a> {
     pub(crate) fn set(&mut self, memory_bytes: usize) {
         let bytes = memory_bytes.saturating_sub(UNCOUNTED_BYTES);
         if bytes != self.bytes {
-            self.budget.used_bytes.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
-            self.bytes = bytes;
+            // The sum wraps, so one addition also serves for a share that shrinks.
+            let before_bytes = std::mem::replace(&mut self.bytes, bytes);
+            let used_bytes = self.budget.used_bytes.fetch_add(bytes.wrapping_sub(before_bytes), Relaxed);
+            assert!(before_bytes <= used_bytes, "the budget would give out memory twice");
         }
     }
 }
 
 impl Drop for Share<'_> {
     fn drop(&mut self) {
-        self.set(0);
+        // This must not assert: a second panic during the unwinding would abort the process.
+        self.budget.used_bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
 

@@ -136,18 +136,27 @@ impl<'a> Downstream<'a> {
 
     /// Queues an error of the proxy itself, or one that a node has given instead of a link.
     pub(crate) fn put_error(&mut self, text: &str) {
+        assert_eq!(self.output.held_bytes(), 0, "the client would get a part of a frame before the error");
         self.output.hold(format!("-{}\r\n", text.replace(['\r', '\n'], " ")).as_bytes());
         self.output.release(Content::Replies);
     }
 
     /// The length of the input that the present link has not got yet.
     pub(crate) fn unsent_bytes(&self) -> usize {
-        self.input.len() - (self.sent_until - self.kept_from) as usize
+        self.input.len() - self.sent_bytes()
+    }
+
+    /// The length of the input that the present link has got, and that is still kept.
+    fn sent_bytes(&self) -> usize {
+        assert!(self.kept_from <= self.sent_until, "the link would skip requests");
+        let bytes = (self.sent_until - self.kept_from) as usize;
+        assert!(bytes <= self.input.len(), "a resume would lack requests that were sent");
+        bytes
     }
 
     /// Takes some input for the next frame, up to the offset `limit`.
     pub(crate) fn take_unsent(&mut self, limit: u64) -> &[u8] {
-        let start = (self.sent_until - self.kept_from) as usize;
+        let start = self.sent_bytes();
         let bytes_max = limit.saturating_sub(self.sent_until).min(self.unsent_bytes() as u64) as usize;
         let bytes = self.input.start_of(start..start + bytes_max);
         self.sent_until += bytes.len() as u64;
@@ -160,6 +169,8 @@ impl<'a> Downstream<'a> {
 
     /// Drops the input before an offset, which must have been sent.
     pub(crate) fn drop_until(&mut self, offset: u64) {
+        assert!(offset <= self.sent_until, "requests would be dropped before any node has got them");
+        // A request that was too large to keep is dropped before its answer.
         let bytes = offset.saturating_sub(self.kept_from);
         self.input.advance(bytes as usize);
         self.kept_from += bytes;

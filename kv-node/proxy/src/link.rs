@@ -77,6 +77,7 @@ impl Link {
 
         loop {
             let received = self.received();
+            // A node that takes no link answers in TLS or in RESP, and not with a frame.
             if received.starts_with(&TLS_ALERT) {
                 return Err(LinkError::RequiresTls);
             } else if let Some(error) = received.strip_prefix(b"-") {
@@ -99,6 +100,7 @@ impl Link {
     }
 
     pub(crate) fn take(&mut self, bytes: usize) {
+        assert!(bytes <= self.received().len(), "the start of the next frame would be skipped");
         self.taken_bytes += bytes;
     }
 
@@ -173,6 +175,7 @@ impl Link {
 
     /// Closes the sending side. The node can see that without reading what comes before it.
     pub(crate) fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        assert!(self.output.is_empty(), "the node would miss the last frames");
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 

@@ -52,6 +52,7 @@ impl Queue {
         let capacity = (last.len() + wanted_bytes.max(1)).next_power_of_two().min(BLOCK_BYTES);
         last.reserve_exact(capacity - last.len());
         let room_bytes = last.capacity().min(BLOCK_BYTES) - last.len();
+        assert!(room_bytes > 0, "a read without room would look like the end of the stream");
         last.limit(room_bytes)
     }
 
@@ -66,6 +67,7 @@ impl Queue {
 
     /// The first part of a range that is contiguous in memory.
     pub(crate) fn start_of(&self, range: Range<usize>) -> &[u8] {
+        assert!(range.end <= self.len(), "bytes beyond the queue would be sent");
         if range.is_empty() {
             return &[];
         }
@@ -76,6 +78,7 @@ impl Queue {
 
     /// Removes the first bytes.
     pub(crate) fn advance(&mut self, bytes: usize) {
+        assert!(bytes <= self.len(), "bytes that have not arrived would be skipped");
         if bytes == self.len() {
             return self.truncate(0);
         }
@@ -88,6 +91,7 @@ impl Queue {
 
     /// Keeps only the first bytes. An empty queue keeps one block for the next ones.
     pub(crate) fn truncate(&mut self, bytes: usize) {
+        assert!(bytes <= self.len(), "bytes that must be kept would be missing");
         if bytes == 0 {
             self.skipped = 0;
         }

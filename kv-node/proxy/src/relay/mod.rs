@@ -270,6 +270,9 @@ impl<'a> Relay<'a> {
 
     /// Opens the next link. The client is served meanwhile, so that it shows if it leaves.
     async fn attach(&mut self) -> Result<Attached, Detach> {
+        assert!(self.is_resumable(), "a resume would repeat or lose requests or replies");
+        assert_eq!(self.client.output.held_bytes(), 0, "the client would get a part of a frame twice");
+
         self.hello.attempt += 1;
         self.hello.resumes = self.bookmark.has_token();
         let pause = self.attempts.begin();
@@ -288,6 +291,7 @@ impl<'a> Relay<'a> {
             // The client may have left while the link was being opened.
             Some((link, leader)) if !self.has_client_given_up() => {
                 self.client.rewind();
+                assert_eq!(self.client.sent_until(), self.bookmark.offset, "the node would read from a wrong offset");
                 self.proxy.metrics.resumes.fetch_add(self.hello.resumes.into(), Relaxed);
                 Ok(Attached::new(link, leader, self.proxy))
             }

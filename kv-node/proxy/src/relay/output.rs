@@ -45,6 +45,7 @@ pub(super) struct Arrivals {
 impl Arrivals {
     /// Returns the number of frames that the next input acknowledges.
     pub(super) fn acknowledge(&mut self) -> u64 {
+        assert!(self.frames_count > 0, "a late attach would execute input");
         self.must_acknowledge = false;
         self.frames_count
     }
@@ -145,6 +146,7 @@ impl Relay<'_> {
 
         if *left_bytes > 0 {
             if let Stage::Streaming { ending, .. } = arrivals.stage {
+                assert!(!self.bookmark.is_resumable, "a resume would skip the rest of this frame");
                 self.client.output.release(ending.content);
             }
             return Ok(false);
@@ -207,6 +209,7 @@ impl Relay<'_> {
     }
 
     fn end_frame(&mut self, ending: Ending, arrivals: &mut Arrivals) {
+        assert!(!self.bookmark.is_resumable, "the client would get a frame whose token was not kept");
         self.client.output.release(ending.content);
         self.bookmark.is_resumable = ending.is_resumable;
         arrivals.frames_count += 1;

@@ -176,6 +176,7 @@ impl Relay<'_> {
                 attached.sending = Sending::Ending;
             }
             Sending::Ending => {
+                assert!(!has_input, "requests behind the end would be lost");
                 ready!(attached.link.poll_shutdown(context))?;
                 attached.sending = Sending::Closed;
             }
