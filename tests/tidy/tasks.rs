@@ -9,6 +9,7 @@ use crate::{root, without_tests};
 /// panic hook reports each panic too. A file may stand in several rows.
 const STARTED: &[(&str, &[&str])] = &[
     ("the proxy exits", &["kv-node/proxy/src/discovery/mod.rs", "kv-node/src/cli/proxy.rs"]),
+    ("a relay: its client is closed without a resume, and a debug build exits", &["kv-node/src/cli/proxy.rs"]),
     ("one request for a probe or the metrics of a proxy fails", &["kv-node/proxy/src/http.rs"]),
     (
         "the caller waits for it, and gets an error",

@@ -47,6 +47,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -57,6 +58,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use self::bookmark::SharedValues;
 use self::budget::Budget;
@@ -184,6 +186,8 @@ impl Proxy {
     }
 
     /// Serves one client until its connection ends. Returns why, if the proxy has closed it.
+    ///
+    /// A panic closes only this client, with [`Cause::InternalError`].
     pub fn serve(
         self: Arc<Proxy>,
         mut client: Box<dyn Stream>,
@@ -198,8 +202,22 @@ impl Proxy {
                 return None;
             };
             let _open = self.metrics.count_client();
-            Relay::new(&self, client, &arrival).run(&arrival.address).await
+
+            // After a panic, the offsets and buffers of the relay may be wrong. So they are dropped
+            // with both sockets, and nothing is resumed or sent.
+            let relay = AssertUnwindSafe(async { Relay::new(&self, client, &arrival).run(&arrival.address).await });
+            relay.catch_unwind().await.unwrap_or_else(|_| {
+                let reason = "a bug in the proxy: see the panic in its log".to_owned();
+                Some(self.report_closing(&arrival.address, Cause::InternalError, reason))
+            })
         })
+    }
+
+    /// Logs and counts a connection that the proxy cannot keep open.
+    fn report_closing(&self, client: &str, cause: Cause, reason: String) -> Closing {
+        warn!(client, cause = cause.name(), reason, "closed the connection of a client");
+        self.metrics.count_closed(cause);
+        Closing { cause, reason }
     }
 
     /// Serves `/livez`, `/readyz` and `/metrics` until the future is dropped.

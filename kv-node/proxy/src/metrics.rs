@@ -17,9 +17,12 @@ pub enum Cause {
     Abandoned,
     /// It did not read its replies or messages.
     SlowClient,
+    /// Its relay has panicked, for example at a broken invariant.
+    InternalError,
 }
 
-const CAUSES: [Cause; 5] = [Cause::NoLeader, Cause::NotResumable, Cause::Refused, Cause::Abandoned, Cause::SlowClient];
+const CAUSES: [Cause; 6] =
+    [Cause::NoLeader, Cause::NotResumable, Cause::Refused, Cause::Abandoned, Cause::SlowClient, Cause::InternalError];
 
 impl Cause {
     pub(crate) fn name(self) -> &'static str {
@@ -29,6 +32,7 @@ impl Cause {
             Cause::Refused => "refused",
             Cause::Abandoned => "abandoned",
             Cause::SlowClient => "slow_client",
+            Cause::InternalError => "internal_error",
         }
     }
 }

@@ -1,19 +1,22 @@
 //! The proxy in front of a scripted leader, on a paused clock.
 
+use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::future::{BoxFuture, join_all};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, WriteHalf, duplex};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::frame::{ClientHello, Hello, MessageLimit, Output, Status, ToNode, ToProxy};
 use crate::queue::BLOCK_BYTES;
 use crate::relay::OPENING_COUNT_MAX;
-use crate::{Arrival, Connected, Dialer, Options, Proxy};
+use crate::{Arrival, Cause, Connected, Dialer, Options, Proxy};
 
 const PIPE_BYTES: usize = 64 << 10;
 const MIB: usize = 1 << 20;
@@ -30,7 +33,7 @@ struct LeaderEnd {
 }
 
 impl Dialer for Leader {
-    fn dial<'a>(&'a self, _: &'a str, known: Option<SocketAddr>) -> BoxFuture<'a, std::io::Result<Connected>> {
+    fn dial<'a>(&'a self, _: &'a str, known: Option<SocketAddr>) -> BoxFuture<'a, io::Result<Connected>> {
         let endpoint = Some(SocketAddr::from(([192, 0, 2, 1], 7001)));
         let (near, mut stream) = duplex(PIPE_BYTES);
         let links = self.0.clone();
@@ -87,6 +90,8 @@ impl LeaderEnd {
 struct World {
     proxy: Arc<Proxy>,
     links: mpsc::UnboundedReceiver<LeaderEnd>,
+    /// Any other panic of a relay fails the test.
+    planted_panics_count: usize,
 }
 
 impl World {
@@ -99,7 +104,7 @@ impl World {
         let proxy = Proxy::new(options, Leader(sender));
         tokio::spawn(Arc::clone(&proxy).run());
         proxy.await_cluster().await.unwrap();
-        World { proxy, links }
+        World { proxy, links, planted_panics_count: 0 }
     }
 
     fn connect(&self) -> DuplexStream {
@@ -117,9 +122,35 @@ impl World {
         (self.connect(), self.next_link().await.attach().await)
     }
 
-    fn slow_clients_count(&self) -> usize {
+    fn closed_count(&self, cause: Cause) -> usize {
         let page = self.proxy.metrics.page(true, 0);
-        page.lines().find_map(|line| line.split_once("{cause=\"slow_client\"} ")).unwrap().1.parse().unwrap()
+        let label = format!("{{cause=\"{}\"}} ", cause.name());
+        page.lines().find_map(|line| line.split_once(&label)).unwrap().1.parse().unwrap()
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            assert_eq!(self.closed_count(Cause::InternalError), self.planted_panics_count, "relays have panicked");
+        }
+    }
+}
+
+/// A client's socket that claims to take a byte more than it was given, which breaks an invariant.
+struct Overcounting(WriteHalf<DuplexStream>);
+
+impl AsyncWrite for Overcounting {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(Ok(bytes.len() + 1))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }
 
@@ -273,7 +304,7 @@ async fn messages_wait_in_the_proxy_but_leave_half_of_its_buffers() {
     assert!(is_taken(&mut other_link, &output(3 * MIB, false)).await);
     sleep(Duration::from_secs(60)).await;
     assert_eq!(count_bytes(&mut other).await, 3 * MIB);
-    assert_eq!(world.slow_clients_count(), 0);
+    assert_eq!(world.closed_count(Cause::SlowClient), 0);
 
     // A subscriber that keeps up can still resume in the middle of a frame.
     assert!(is_taken(&mut other_link, &output(MIB, true)[..MIB / 2]).await);
@@ -309,6 +340,44 @@ async fn a_subscriber_keeps_its_limit_and_replies_do_not_count_against_it() {
         let frames = [encoded(&ToProxy::MessageLimit(limit)), output(bytes, are_messages)].concat();
         assert!(is_taken(&mut link, &frames).await);
         sleep(Duration::from_secs(pause_s) + MOMENT).await;
-        assert_eq!(world.slow_clients_count(), usize::from(is_closed), "{bytes} {are_messages} {pause_s}");
+        assert_eq!(world.closed_count(Cause::SlowClient), usize::from(is_closed), "{bytes} {are_messages} {pause_s}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broken_invariant_closes_only_its_client_and_without_a_resume() {
+    let mut world = World::start(usize::MAX).await;
+    world.planted_panics_count = 1;
+    let (mut other, mut other_link) = world.attached().await;
+
+    let (mut client, far) = duplex(PIPE_BYTES);
+    let (reading, writing) = tokio::io::split(far);
+    let socket = Box::new(tokio::io::join(reading, Overcounting(writing)));
+    let relay = tokio::spawn(Arc::clone(&world.proxy).serve(socket, Arrival::default()));
+    let mut link = world.next_link().await.attach().await;
+    client.write_all(&[b'x'; BLOCK_BYTES]).await.unwrap();
+    assert_eq!(count_bytes(&mut link).await / BLOCK_BYTES, 1, "a request is under way");
+    assert!(world.proxy.buffered_bytes() > 0);
+
+    assert!(is_taken(&mut link, &output(7, false)).await);
+    assert_eq!(relay.await.unwrap().map(|closing| closing.cause), Some(Cause::InternalError));
+    assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(link.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(world.proxy.buffered_bytes(), 0);
+    assert!(timeout(Duration::from_secs(60), world.links.recv()).await.is_err(), "it has resumed");
+
+    assert!(is_taken(&mut other_link, &output(7, false)).await);
+    assert_eq!(count_bytes(&mut other).await, 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_offset_beyond_the_input_is_the_fault_of_the_node_and_no_broken_invariant() {
+    let mut world = World::start(usize::MAX).await;
+    let (_client, mut link) = world.attached().await;
+    let frame = output(0, false);
+    let Ok(Some((ToProxy::Output(valid), _))) = ToProxy::decode(&frame, MIB) else { panic!("it is an output") };
+    assert!(is_taken(&mut link, &encoded(&ToProxy::Output(Output { offset: 1, ..valid }))).await);
+
+    sleep(MOMENT).await;
+    assert_eq!(world.closed_count(Cause::Refused), 1);
 }

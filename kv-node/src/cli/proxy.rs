@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::FutureExt;
-use kv_node_proxy::{Closing, Options, Proxy};
+use kv_node_proxy::{Cause, Closing, Options, Proxy};
 use kv_node_util::blocking::SpareThreads;
 use kv_server::unstable::options::split_address;
 use listenfd::ListenFd;
@@ -184,7 +184,7 @@ impl ProxyArgs {
     }
 }
 
-/// Serves each client in a task of `relays`. Returns only if one of them has panicked.
+/// Serves each client in a task of `relays`. Returns only if one of them has failed.
 async fn accept_clients(
     listeners: &Listeners,
     mut shard_ports: Option<&mut ShardPorts>,
@@ -196,7 +196,11 @@ async fn accept_clients(
         let accepted = tokio::select! {
             biased;
             Some(ended) = relays.join_next() => {
-                ended?;
+                // In production, the other clients go on. A test must not overlook a panic.
+                let has_panicked = ended?.is_some_and(|closing| closing.cause == Cause::InternalError);
+                if has_panicked && cfg!(debug_assertions) {
+                    return Err(io::Error::other("the relay of a client has panicked, which ends a debug build"));
+                }
                 continue;
             }
             accepted = accept(listeners, shard_ports.as_deref_mut(), proxy) => accepted,

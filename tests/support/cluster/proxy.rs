@@ -132,6 +132,10 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         if std::thread::panicking() {
             say(&format!("--- the log of the proxy at {}\n{}", self.address, self.log()));
+        } else {
+            // A release build only closes the client of that relay, which a test may tolerate.
+            let log = self.log();
+            assert!(!log.contains("panicked at"), "the proxy has panicked:\n{log}");
         }
     }
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{debug, warn};
+use tracing::debug;
 
 #[cfg(test)]
 pub(crate) use self::opening::OPENING_COUNT_MAX;
@@ -187,19 +187,18 @@ impl<'a> Relay<'a> {
                 None
             }
             End::Failed(cause, reason) => {
-                warn!(client = address, cause = cause.name(), reason, "closed the connection of a client");
-                self.proxy.metrics.count_closed(cause);
+                let closing = self.proxy.report_closing(address, cause, reason);
                 // An orderly close would wait for the client to read its output.
                 if cause == Cause::SlowClient {
-                    return Some(Closing { cause, reason });
+                    return Some(closing);
                 }
 
                 // No node has got its requests, so an error cannot be mistaken for an outcome.
                 if !self.bookmark.has_token() {
                     let code = if cause == Cause::NoLeader { "CLUSTERDOWN" } else { "ERR" };
-                    self.client.put_error(&format!("{code} kv-node proxy: {reason}"));
+                    self.client.put_error(&format!("{code} kv-node proxy: {}", closing.reason));
                 }
-                Some(Closing { cause, reason })
+                Some(closing)
             }
         };
 
