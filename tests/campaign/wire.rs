@@ -1,9 +1,9 @@
-//! A connection that speaks RESP. It never retries or reconnects, so the history has exactly what
-//! was sent.
+//! The tests' [`Connection`], with the campaign's timeouts and simpler replies. It never retries or
+//! reconnects, so the history has exactly what was sent.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{self, BufRead, BufReader, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::thread::sleep;
@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::cluster::{SetupFiles, Stream, resp};
+use crate::cluster::resp::{self, Connection};
+use crate::cluster::{SetupFiles, Stream};
 
 /// Longer than the write timeout of the nodes, and shorter than some pauses.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -38,7 +39,7 @@ pub(crate) struct Wire {
     pub(crate) has_state: bool,
     /// The server has written the last reply after this moment.
     pub(crate) silent_at: Instant,
-    stream: BufReader<Stream>,
+    connection: Connection,
 }
 
 impl Wire {
@@ -58,15 +59,18 @@ impl Wire {
     }
 
     fn over(address: SocketAddr, stream: Stream) -> io::Result<Wire> {
-        stream.socket().set_nodelay(true)?;
-        let wire = Wire { address, has_state: false, silent_at: Instant::now(), stream: BufReader::new(stream) };
+        let wire = Wire { address, has_state: false, silent_at: Instant::now(), connection: Connection::over(stream)? };
         wire.with_patience(REPLY_TIMEOUT)
+    }
+
+    fn socket(&self) -> &TcpStream {
+        self.connection.stream().socket()
     }
 
     /// Waits so long for each reply, and for room to send.
     pub(crate) fn with_patience(self, patience: Duration) -> io::Result<Wire> {
-        self.stream.get_ref().socket().set_read_timeout(Some(patience))?;
-        self.stream.get_ref().socket().set_write_timeout(Some(patience))?;
+        self.socket().set_read_timeout(Some(patience))?;
+        self.socket().set_write_timeout(Some(patience))?;
         Ok(self)
     }
 
@@ -83,15 +87,15 @@ impl Wire {
 
     pub(crate) fn send(&mut self, requests: &[Vec<&str>]) -> io::Result<()> {
         self.silent_at = Instant::now();
-        self.stream.get_mut().write_all(&resp::encode_all(requests))
+        self.connection.try_send(requests)
     }
 
     /// The next message that the server pushes, or `None` after a quiet while.
     pub(crate) fn listen(&mut self) -> io::Result<Option<Reply>> {
-        let patience = self.stream.get_ref().socket().read_timeout()?;
-        self.stream.get_ref().socket().set_read_timeout(Some(REPLY_TIMEOUT))?;
-        let filled = self.stream.fill_buf().map(drop);
-        self.stream.get_ref().socket().set_read_timeout(patience)?;
+        let patience = self.socket().read_timeout()?;
+        self.socket().set_read_timeout(Some(REPLY_TIMEOUT))?;
+        let filled = self.connection.peek();
+        self.socket().set_read_timeout(patience)?;
 
         match filled {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Ok(None),
@@ -101,17 +105,17 @@ impl Wire {
     }
 
     pub(crate) fn has_more(&self) -> bool {
-        !self.stream.buffer().is_empty()
+        self.connection.has_more()
     }
 
     /// Returns whether data or the end of the connection arrives within this time. It looks every
     /// millisecond, which keeps `silent_at` close to the arrival.
     pub(crate) fn await_input(&mut self, timeout: Duration) -> io::Result<bool> {
         let started = Instant::now();
-        self.stream.get_ref().socket().set_nonblocking(true)?;
+        self.socket().set_nonblocking(true)?;
         let has_input = loop {
             let now = Instant::now();
-            if !self.stream.fill_buf().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            if !self.connection.peek().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
                 break true;
             }
             self.silent_at = now;
@@ -120,12 +124,12 @@ impl Wire {
             }
             sleep(Duration::from_millis(1));
         };
-        self.stream.get_ref().socket().set_nonblocking(false)?;
+        self.socket().set_nonblocking(false)?;
         Ok(has_input)
     }
 
     pub(crate) fn read(&mut self) -> io::Result<Reply> {
-        resp::read_reply(&mut self.stream).map(Reply::from)
+        self.connection.try_receive().map(Reply::from)
     }
 }
 

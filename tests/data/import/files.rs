@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use super::data::{Streams, expect_equal, fill, write_randomly};
 use super::server::Redis;
 use super::{connect, import, one_node};
-use crate::cluster::resp::{Request, several, words};
+use crate::cluster::resp::{Request, encode_all, several, words};
 use crate::cluster::{eventually, kv_node};
 
 #[test]
@@ -115,15 +115,9 @@ fn a_command_with_an_oversized_argument_can_be_skipped() {
     assert_eq!(connect(&cluster, 1).ask("GET a").text().as_deref(), Some("2"));
 }
 
+/// An AOF has its commands as a client sends them.
 pub(super) fn aof_of(requests: &[Request]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for request in requests {
-        bytes.extend(format!("*{}\r\n", request.len()).bytes());
-        for word in request {
-            bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-        }
-    }
-    bytes
+    encode_all(requests)
 }
 
 #[test]

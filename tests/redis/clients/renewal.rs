@@ -2,7 +2,7 @@
 //! stay so, others can always connect, and those without a valid certificate learn why they cannot.
 
 use std::fs;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io;
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,42 +15,28 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use tempfile::TempDir;
 
 use crate::cluster::certificates::{Authority, Validity};
-use crate::cluster::{Cluster, PATIENCE, Setup, eventually};
+use crate::cluster::resp::{Connection, Reply};
+use crate::cluster::{Cluster, Setup, Stream, eventually};
 
-/// A client that sends requests over TLS.
-struct Client(BufReader<StreamOwned<ClientConnection, TcpStream>>);
+/// A client that has had a reply over TLS.
+fn connect(address: &str, config: &Arc<ClientConfig>) -> io::Result<Connection> {
+    let socket = TcpStream::connect(address)?;
+    let host = "127.0.0.1".try_into().expect("an address");
+    let tls = ClientConnection::new(Arc::clone(config), host).map_err(io::Error::other)?;
+    let mut client = Connection::over(Stream::Tls(Box::new(StreamOwned::new(tls, socket))))?;
+    // Long enough that a client which is refused still writes then.
+    client.try_ask(&format!("ECHO {}", "x".repeat(40_000)))?;
+    Ok(client)
+}
 
-impl Client {
-    fn connect(address: &str, config: &Arc<ClientConfig>) -> io::Result<Client> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        let host = "127.0.0.1".try_into().expect("an address");
-        let connection = ClientConnection::new(Arc::clone(config), host).map_err(io::Error::other)?;
-        let mut client = Client(BufReader::new(StreamOwned::new(connection, stream)));
-        // Long enough that a client which is refused still writes then.
-        client.ask(&format!("ECHO {}", "x".repeat(40_000)))?;
-        Ok(client)
-    }
+/// The certificate that the node has shown to a client.
+fn shown_to(client: &Connection) -> Option<CertificateDer<'static>> {
+    let Stream::Tls(stream) = client.stream() else { return None };
+    Some(stream.conn.peer_certificates()?.first()?.clone().into_owned())
+}
 
-    /// Sends a request, and returns the value, the status or the error that it gets.
-    fn ask(&mut self, request: &str) -> io::Result<String> {
-        self.0.get_mut().write_all(format!("{request}\r\n").as_bytes())?;
-        let first = self.line()?;
-        if first.starts_with('$') && first != "$-1" { self.line() } else { Ok(first) }
-    }
-
-    fn line(&mut self) -> io::Result<String> {
-        let mut line = String::new();
-        if self.0.read_line(&mut line)? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        Ok(line.trim_end().to_owned())
-    }
-
-    /// The certificate that the node has shown.
-    fn shown(&self) -> Option<CertificateDer<'static>> {
-        Some(self.0.get_ref().conn.peer_certificates()?.first()?.clone().into_owned())
-    }
+fn ok() -> Reply {
+    Reply::Line("+OK".to_owned())
 }
 
 /// What all clients use for their next connection, and how far they are.
@@ -69,18 +55,18 @@ impl Load {
     /// Writes and reads until the load is over. Clients 0 to 2 stay connected to one node, the
     /// others connect for each write.
     fn run(&self, number: usize, address: &str) -> io::Result<()> {
-        let mut client = Client::connect(address, &self.config())?;
+        let mut client = connect(address, &self.config())?;
         for value in 1.. {
             if self.is_over.load(Ordering::Relaxed) {
                 break;
             }
             if number >= 3 {
-                client = Client::connect(address, &self.config())?;
+                client = connect(address, &self.config())?;
             }
-            assert_eq!(client.ask(&format!("SET client:{number} {value}"))?, "+OK");
+            assert_eq!(client.try_ask(&format!("SET client:{number} {value}"))?, ok());
             self.confirmed[number].fetch_add(1, Ordering::Relaxed);
-            let read = client.ask(&format!("GET client:{number}"))?;
-            assert_eq!(read, value.to_string(), "client {number}");
+            let read = client.try_ask(&format!("GET client:{number}"))?;
+            assert_eq!(read, Reply::Bulk(b'$', value.to_string().into()), "client {number}");
         }
         Ok(())
     }
@@ -136,7 +122,7 @@ fn pem(authority: &Authority, scratch: &Path) -> String {
 /// Waits until each node refuses such clients, and expects that each of them gets this reason.
 fn expect_refusal(cluster: &Cluster, config: &Arc<ClientConfig>, reason: &str) {
     for id in 1..=3 {
-        let refusal = || Client::connect(&cluster.address(id), config).err().map(|error| error.to_string());
+        let refusal = || connect(&cluster.address(id), config).err().map(|error| error.to_string());
         eventually(reason, || refusal().ok_or("it is served"));
         for _ in 0..3 {
             let refusal = refusal().expect("it is still refused");
@@ -163,9 +149,9 @@ fn clients_go_on_while_certificates_are_renewed() {
         Load { config: Mutex::new(Arc::clone(&first)), is_over: AtomicBool::new(false), confirmed: Default::default() };
     for id in 1..=3 {
         eventually("a confirmed write", || {
-            let mut client = Client::connect(&cluster.address(id), &first)?;
-            let reply = client.ask("SET ready yes")?;
-            if reply == "+OK" { Ok(()) } else { Err(io::Error::other(reply)) }
+            let mut client = connect(&cluster.address(id), &first)?;
+            let reply = client.try_ask("SET ready yes")?;
+            if reply == ok() { Ok(()) } else { Err(io::Error::other(format!("{reply:?}"))) }
         });
     }
     std::thread::scope(|scope| {
@@ -180,8 +166,7 @@ fn clients_go_on_while_certificates_are_renewed() {
             let renewed = CertificateDer::from_pem_file(files.path("node.pem")).expect("a certificate");
             for id in 1..=3 {
                 eventually("the renewed certificate", || {
-                    let shown =
-                        Client::connect(&cluster.address(id), &first).map_err(|error| error.to_string())?.shown();
+                    let shown = shown_to(&connect(&cluster.address(id), &first).map_err(|error| error.to_string())?);
                     if shown.as_ref() == Some(&renewed) { Ok(()) } else { Err("another one".to_owned()) }
                 });
             }
@@ -192,7 +177,7 @@ fn clients_go_on_while_certificates_are_renewed() {
         fs::write(files.path("trusted.pem"), &both).expect("written");
         let second = files.client(&new_pem, Some((&new, Validity::Valid)));
         for id in 1..=3 {
-            eventually("both are valid", || Client::connect(&cluster.address(id), &second).map(drop));
+            eventually("both are valid", || connect(&cluster.address(id), &second).map(drop));
         }
         *load.config.lock().expect("no panic") = second;
         load.expect_progress();

@@ -1,4 +1,7 @@
-//! Requests and replies as bytes. Replies are taken apart only as far as a comparison needs it.
+//! The tests' own RESP client. Replies are taken apart only as far as a comparison needs it.
+//!
+//! It shares no code with the product's codec, so a mistake there cannot hide itself. Unlike a
+//! client library, it never retries, and keeps each difference between two replies.
 
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -38,8 +41,13 @@ impl Connection {
 
     /// Waits so long for each reply.
     pub(crate) fn with_patience(self, patience: Duration) -> Connection {
-        self.stream.get_ref().socket().set_read_timeout(Some(patience)).expect("it is not zero");
+        self.stream().socket().set_read_timeout(Some(patience)).expect("it is not zero");
         self
+    }
+
+    /// The stream, for the options of its socket and the state of its TLS.
+    pub(crate) fn stream(&self) -> &Stream {
+        self.stream.get_ref()
     }
 
     /// Sends requests at once, and returns their replies.
@@ -50,7 +58,12 @@ impl Connection {
 
     /// Sends requests, and does not wait for their replies.
     pub(crate) fn send(&mut self, requests: &[Request]) {
-        self.stream.get_mut().write_all(&encode_all(requests)).expect("requests are taken");
+        self.try_send(requests).expect("requests are taken");
+    }
+
+    /// Like `send`, for a connection that may have ended.
+    pub(crate) fn try_send(&mut self, requests: &[Vec<impl AsRef<[u8]>>]) -> io::Result<()> {
+        self.stream.get_mut().write_all(&encode_all(requests))
     }
 
     /// Sends requests that may have any number of replies, and returns all that the server sends.
@@ -77,7 +90,7 @@ impl Connection {
 
     /// Closes the sending side, as `nc -N` does.
     pub(crate) fn half_close(&self) {
-        self.stream.get_ref().socket().shutdown(std::net::Shutdown::Write).expect("it is connected");
+        self.stream().socket().shutdown(std::net::Shutdown::Write).expect("it is connected");
     }
 
     /// Reads until the server closes the connection. Returns the number of bytes.
@@ -94,6 +107,11 @@ impl Connection {
         rest
     }
 
+    /// Waits until data or the end of the connection arrives, and takes nothing.
+    pub(crate) fn peek(&mut self) -> io::Result<()> {
+        self.stream.fill_buf().map(drop)
+    }
+
     /// Whether more has arrived together with the last reply.
     pub(crate) fn has_more(&self) -> bool {
         !self.stream.buffer().is_empty()
@@ -101,8 +119,8 @@ impl Connection {
 
     /// The reply to one request, unless the connection ends first.
     pub(crate) fn try_ask(&mut self, request: &str) -> io::Result<Reply> {
-        self.stream.get_mut().write_all(&encode(&words(request)))?;
-        read_reply(&mut self.stream)
+        self.try_send(&[words(request)])?;
+        self.try_receive()
     }
 
     /// Like `try_ask`, but an error reply is a failure too.
