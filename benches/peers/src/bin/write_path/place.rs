@@ -4,8 +4,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
+use chrono::{DateTime, Utc};
 use rustix::fs::{major, minor};
 
 /// The position of the number of written sectors in a device's `stat`.
@@ -40,8 +41,8 @@ impl Place {
         let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo")?;
         let file_system = file_system_of(&mounts, &self.dir).unwrap_or("an unknown file system".to_owned());
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).map_err(io::Error::other)?;
-        Ok(format!("Linux {}, {file_system}, {}", kernel.trim(), date(since_epoch.as_secs() / 86400)))
+        let date = DateTime::<Utc>::from(SystemTime::now()).date_naive();
+        Ok(format!("Linux {}, {file_system}, {date}", kernel.trim()))
     }
 }
 
@@ -57,21 +58,4 @@ fn file_system_of(mounts: &str, dir: &Path) -> Option<String> {
     };
     // If two are mounted on the same point, the later one hides the earlier.
     mounts.lines().filter_map(parse).max_by_key(|(depth, _)| *depth).map(|(_, name)| name)
-}
-
-/// Year, month and day, from the number of days since 1 January 1970.
-fn date(mut days: u64) -> String {
-    let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let mut year = 1970;
-    while days >= 365 + u64::from(is_leap(year)) {
-        days -= 365 + u64::from(is_leap(year));
-        year += 1;
-    }
-    let months = [31, 28 + u64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let mut month = 0;
-    while days >= months[month] {
-        days -= months[month];
-        month += 1;
-    }
-    format!("{year}-{:02}-{:02}", month + 1, days + 1)
 }
