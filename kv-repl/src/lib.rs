@@ -18,7 +18,6 @@
     allow(dead_code, unreachable_pub, unused_imports, reason = "only the module `unstable` exports some items")
 )]
 
-mod backoff;
 pub mod blocking;
 pub mod codec;
 #[cfg(feature = "store")]

@@ -13,6 +13,7 @@
 compile_error!("kv needs Linux or macOS; on Windows, use WSL");
 
 // The encoding of an entry, and what else works without files.
+mod backoff;
 #[cfg(unix)]
 mod directory;
 mod entry;

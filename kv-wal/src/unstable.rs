@@ -1,5 +1,6 @@
 //! What only our other crates need. Any release may change or remove these items.
 
+pub use crate::backoff::Backoff;
 pub use crate::limit::take_within;
 pub use crate::system::is_linux;
 #[cfg(all(unix, feature = "file"))]

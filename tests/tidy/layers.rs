@@ -212,7 +212,7 @@ const LAYERS: [(&str, &str); 3] = [
     ),
     (
         "kv-repl/src",
-        "backoff planted system text types message codec raft transport driver groups store topics collections \
+        "planted system text types message codec raft transport driver groups store topics collections \
          json blocking concurrency testing unstable guides",
     ),
     (

@@ -4,10 +4,11 @@ mod replica;
 #[cfg(feature = "store")]
 mod store;
 
+pub use kv_wal::unstable::Backoff;
+
 pub use self::replica::{HealthExt, ReplicaConfigExt, ReplicaExt};
 #[cfg(feature = "store")]
 pub use self::store::ReplicatedStoreExt;
-pub use crate::backoff::Backoff;
 pub use crate::driver::caller::{Caller, has_caller_given_up, on_behalf_of};
 pub use crate::driver::error::EntriesError;
 pub use crate::driver::handle::archive::{log_bytes_after, set_copier_alive};

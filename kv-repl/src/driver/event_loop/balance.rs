@@ -14,11 +14,11 @@
 
 use std::time::Duration;
 
+use kv_wal::unstable::Backoff;
 use tracing::{debug, info};
 
 use super::Task;
 use super::reach::{SURVEY_INTERVAL, Verdict};
-use crate::backoff::Backoff;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::raft::{Cause, Options, Role};
 use crate::types::{Member, NodeId};

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kv_wal::unstable::Backoff;
 use tracing::{error, info, warn};
 
 use super::Task;
 use super::disk_check::{DiskCheck, Verdict};
-use crate::backoff::Backoff;
 use crate::driver::config::ReplicaConfig;
 use crate::driver::state::epochs::{self, Epoch, LastEpochs};
 use crate::driver::state::node_state::NodeState;

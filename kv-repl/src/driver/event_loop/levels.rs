@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kv_wal::unstable::Backoff;
 use tokio::sync::oneshot;
 use tracing::{debug, info};
 
 use super::Task;
-use crate::backoff::Backoff;
 use crate::driver::error::LevelError;
 use crate::driver::floor;
 use crate::driver::readiness::LevelRise;

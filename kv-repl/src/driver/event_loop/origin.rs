@@ -19,11 +19,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_wal::unstable::take_within;
+use kv_wal::unstable::{Backoff, take_within};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::backoff::Backoff;
 use crate::driver::caller::{self, Caller};
 use crate::driver::shared::Answer;
 use crate::driver::state::replicated::{SessionCommand, session_payload};

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
+use kv_wal::unstable::Backoff;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -21,7 +22,6 @@ use super::handshake::{Relation, answer_in, waits_to_be_let_in};
 use super::problems::ProblemLog;
 use super::route::{Announced, Route};
 use super::sending::send_frames;
-use crate::backoff::Backoff;
 use crate::codec::pieces::LongMessages;
 use crate::codec::{Frame, FrameCodec, Hello, WireError};
 use crate::driver::status::PeerProblem;

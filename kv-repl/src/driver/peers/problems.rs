@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kv_wal::unstable::Backoff;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::backoff::Backoff;
 use crate::types::NodeId;
 
 /// A repeated problem is logged again after this pause. The pause then doubles up to the maximum.

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use kv_wal::unstable::Backoff;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use crate::backoff::Backoff;
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::reserve::Reserve;
 use crate::driver::config::ReplicaConfig;

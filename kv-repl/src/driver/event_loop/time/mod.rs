@@ -18,12 +18,12 @@ mod step;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_wal::unstable::Backoff;
 use tracing::{info, warn};
 
 use self::bounds::{Bounds, Clocks};
 pub(super) use self::stamps::Reading;
 use self::stamps::Stamps;
-use crate::backoff::Backoff;
 use crate::driver::event_loop::Task;
 use crate::driver::ownership::Ownership;
 use crate::driver::state::replicated::{COMMAND_HEADER_BYTES, Replicated};
