@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_repl::machine::StateCorruption;
-use kv_repl::unstable::ReplicatedStoreExt;
+use kv_repl::unstable::{Backoff, ReplicatedStoreExt};
 use kv_repl::{Replica, ReplicatedStore};
 use kv_store::Store;
 use kv_store::backup::Backup;
@@ -27,6 +27,8 @@ const MOMENT_PAUSE: Duration = Duration::from_millis(10);
 const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(50);
 /// How often a part is sent again before the copy is given up.
 const ATTEMPTS_MAX: u32 = 5;
+/// The pauses between these attempts.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(16));
 
 /// A state that is about to be copied.
 pub(super) struct Frozen {
@@ -151,7 +153,7 @@ async fn put(place: &Location, name: &str, object: Bytes) -> Result<(), WriteErr
     loop {
         match place.put(name, object.clone()).await {
             Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => {
-                sleep(Duration::from_secs(1 << attempt)).await
+                sleep(RETRY.after(attempt - 1).pause()).await
             }
             sent => return Ok(sent?),
         }

@@ -19,3 +19,4 @@ pub mod units;
 pub mod utc;
 
 pub use kv_wal::planted_switch;
+pub use kv_wal::unstable::Backoff;

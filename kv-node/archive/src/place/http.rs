@@ -17,6 +17,7 @@ use futures::TryStreamExt;
 use hyper::header::{CONTENT_RANGE, HeaderValue, RANGE};
 use hyper::http::response::Parts;
 use hyper::{Method, StatusCode};
+use kv_repl::unstable::Backoff;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
@@ -29,8 +30,7 @@ use super::{Patience, causes, describe};
 
 /// A server that takes an upload and never answers is given up as if the upload were this slow.
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 8 << 10;
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// With [`Patience::Short`]: the most retries, and the time after which none begins.
 const SHORT: (u32, Duration) = (2, Duration::from_secs(20));
 /// The same with [`Patience::Long`]. Both count from the last progress.
@@ -117,7 +117,7 @@ impl Service {
                 let seconds = time_max.as_secs();
                 let _ = writeln!(io::stderr(), "kv-node: {cause}; retrying for up to {seconds} s");
             }
-            let pause = PAUSE_MIN.saturating_mul(1 << retries.min(16)).min(PAUSE_MAX);
+            let pause = RETRY.after(retries).pause();
             sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
             retries += 1;
         }

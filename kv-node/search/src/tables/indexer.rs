@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_node_util::Backoff;
 use kv_store::ReadView;
 use kv_store::unstable::Excerpt;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -22,7 +23,7 @@ use crate::planted::{self, Mistake};
 
 /// While the indexer waits for the searches that have the tables, new ones wait too. So it gives up
 /// after some time, lets them run twice as long, and then waits longer.
-const PATIENCE_MIN: Duration = Duration::from_millis(50);
+const PATIENCE: Backoff = Backoff::new(Duration::from_millis(50), PATIENCE_MAX);
 const PATIENCE_MAX: Duration = Duration::from_secs(1);
 /// Long searches must not starve it, so it works as long as it has waited, up to this time.
 const STEP_TIME_MAX: Duration = Duration::from_millis(100);
@@ -92,7 +93,7 @@ struct Builder {
     /// Postponed documents take turns, so that a large one holds up no other.
     next_postponed: Id,
     /// When it last gave up waiting for searches, and after how long.
-    gave_up: Option<(Instant, Duration)>,
+    gave_up: Option<(Instant, Backoff)>,
 }
 
 #[derive(Clone)]
@@ -283,11 +284,11 @@ impl Builder {
 
     fn lock<'a>(&mut self, shared: &'a SharedTables) -> Option<RwLockWriteGuard<'a, Tables>> {
         let patience = match self.gave_up {
-            Some((at, waited)) if at.elapsed() < 2 * waited => return shared.tables.try_write(),
-            Some((_, waited)) => (2 * waited).min(PATIENCE_MAX),
-            None => PATIENCE_MIN,
+            Some((at, waited)) if at.elapsed() < 2 * waited.pause() => return shared.tables.try_write(),
+            Some((_, waited)) => waited.after(1),
+            None => PATIENCE,
         };
-        let tables = shared.tables.try_write_for(patience);
+        let tables = shared.tables.try_write_for(patience.pause());
         self.gave_up = tables.is_none().then(|| (Instant::now(), patience));
         tables
     }

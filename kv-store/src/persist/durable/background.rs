@@ -9,16 +9,14 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use kv_wal::unstable::Backoff;
+
 use super::DurableError;
 use super::shared::{Shared, lock};
 
-/// Pause before a failed task is retried. A full disk may have room again, though no write shows
-/// it.
-const RETRY_MIN: Duration = Duration::from_secs(5);
-
-/// The pause doubles with each failure, up to this limit. A checkpoint that does not fit fills the
-/// disk at each attempt.
-const RETRY_MAX: Duration = Duration::from_secs(600);
+/// Pauses before a failed task is retried. A full disk may have room again, though no write shows
+/// it. They grow, because a checkpoint that does not fit fills the disk at each attempt.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
 
 /// The machine's clock may be set while the thread waits for an expiry time, so it is read again
 /// after this time.
@@ -48,20 +46,20 @@ enum Task {
 
 /// The pause of a task after it has failed.
 #[derive(Debug, Default)]
-struct Backoff {
+struct Retry {
     failures: u32,
     until: Option<Instant>,
 }
 
-impl Backoff {
+impl Retry {
     fn record(&mut self, result: Result<(), DurableError>) {
         self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
-        self.until = result.err().map(|_| Instant::now() + Backoff::after(self.failures));
+        self.until = result.err().map(|_| Instant::now() + Retry::pause_after(self.failures));
     }
 
     /// The pause after this many failures in a row.
-    fn after(failures: u32) -> Duration {
-        RETRY_MIN.saturating_mul(1 << (failures - 1).min(16)).min(RETRY_MAX)
+    fn pause_after(failures: u32) -> Duration {
+        RETRY.after(failures - 1).pause()
     }
 
     fn remaining(&self) -> Duration {
@@ -71,9 +69,9 @@ impl Backoff {
 
 /// One for each task that can fail.
 #[derive(Debug, Default)]
-struct Backoffs {
-    checkpoint: Backoff,
-    expiry: Backoff,
+struct Retries {
+    checkpoint: Retry,
+    expiry: Retry,
 }
 
 impl Schedule {
@@ -97,19 +95,19 @@ impl Schedule {
     }
 
     /// Waits until a task is due, and returns it.
-    fn wait(&self, backoffs: &Backoffs, now_ms: impl Fn() -> u64) -> Task {
+    fn wait(&self, retries: &Retries, now_ms: impl Fn() -> u64) -> Task {
         let mut tasks = lock(&self.tasks);
         loop {
             if tasks.end {
                 return Task::End;
             }
-            let checkpoint = tasks.checkpoint.then(|| backoffs.checkpoint.remaining());
+            let checkpoint = tasks.checkpoint.then(|| retries.checkpoint.remaining());
             if checkpoint == Some(Duration::ZERO) {
                 tasks.checkpoint = false;
                 return Task::Checkpoint;
             }
             let until = |at: u64| Duration::from_millis(at.saturating_sub(now_ms())).min(CLOCK_LOOK);
-            let expiry = tasks.deadline_ms.map(|at| until(at).max(backoffs.expiry.remaining()));
+            let expiry = tasks.deadline_ms.map(|at| until(at).max(retries.expiry.remaining()));
             if expiry == Some(Duration::ZERO) {
                 return Task::RemoveExpired;
             }
@@ -129,17 +127,17 @@ pub(super) fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>, DurableError
 }
 
 fn work(shared: &Shared) {
-    let mut backoffs = Backoffs::default();
+    let mut retries = Retries::default();
     loop {
-        match shared.schedule.wait(&backoffs, &shared.clock) {
+        match shared.schedule.wait(&retries, &shared.clock) {
             Task::End => return,
-            Task::RemoveExpired => backoffs.expiry.record(remove_some_expired(shared)),
+            Task::RemoveExpired => retries.expiry.record(remove_some_expired(shared)),
             Task::Checkpoint => {
                 let result = checkpoint(shared);
                 if result.is_err() {
                     shared.schedule.request_checkpoint();
                 }
-                backoffs.checkpoint.record(result);
+                retries.checkpoint.record(result);
             }
         }
     }
@@ -162,8 +160,8 @@ mod tests {
     /// All tasks are due at once, again and again.
     #[test]
     fn removing_expired_pairs_has_the_lowest_priority() {
-        let (schedule, backoffs) = (Schedule::default(), Backoffs::default());
-        let next = || schedule.wait(&backoffs, || 100);
+        let (schedule, retries) = (Schedule::default(), Retries::default());
+        let next = || schedule.wait(&retries, || 100);
         schedule.set_expiry(Some(100));
         schedule.request_checkpoint();
         assert_eq!([next(), next(), next()], [Task::Checkpoint, Task::RemoveExpired, Task::RemoveExpired]);
@@ -176,23 +174,23 @@ mod tests {
 
     #[test]
     fn the_pause_doubles_with_each_failure() {
-        let seconds = [1, 2, 3, 7, 8, 9, u32::MAX].map(|failures| Backoff::after(failures).as_secs());
+        let seconds = [1, 2, 3, 7, 8, 9, u32::MAX].map(|failures| Retry::pause_after(failures).as_secs());
         assert_eq!(seconds, [5, 10, 20, 320, 600, 600, 600]);
-        let mut backoff = Backoff::default();
-        backoff.record(Err(DurableError::Panicked));
-        backoff.record(Err(DurableError::Panicked));
-        assert_eq!(backoff.failures, 2);
-        assert!(backoff.remaining() > Duration::ZERO);
-        backoff.record(Ok(()));
-        assert_eq!((backoff.failures, backoff.remaining()), (0, Duration::ZERO));
+        let mut retry = Retry::default();
+        retry.record(Err(DurableError::Panicked));
+        retry.record(Err(DurableError::Panicked));
+        assert_eq!(retry.failures, 2);
+        assert!(retry.remaining() > Duration::ZERO);
+        retry.record(Ok(()));
+        assert_eq!((retry.failures, retry.remaining()), (0, Duration::ZERO));
     }
 
     #[test]
     fn a_failed_checkpoint_does_not_delay_the_removal_of_expired_pairs() {
-        let (schedule, mut backoffs) = (Schedule::default(), Backoffs::default());
-        backoffs.checkpoint.record(Err(DurableError::Panicked));
+        let (schedule, mut retries) = (Schedule::default(), Retries::default());
+        retries.checkpoint.record(Err(DurableError::Panicked));
         schedule.request_checkpoint();
         schedule.set_expiry(Some(100));
-        assert_eq!(schedule.wait(&backoffs, || 100), Task::RemoveExpired);
+        assert_eq!(schedule.wait(&retries, || 100), Task::RemoveExpired);
     }
 }
