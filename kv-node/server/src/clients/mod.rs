@@ -17,6 +17,7 @@ pub(crate) mod places;
 pub(crate) mod presence;
 pub(crate) mod recipient;
 pub(crate) mod reservations;
+pub(crate) mod shard_positions;
 pub(crate) mod signal;
 pub(crate) mod threads;
 pub(crate) mod tickets;

@@ -21,8 +21,8 @@ use kv_store::Index;
 use kv_store::journal::Message;
 
 use crate::clients::connections::Connection;
+use crate::clients::shard_positions::ShardPositions;
 use crate::node::calls;
-use crate::proxy::attachment::shard_positions::ShardPositions;
 use crate::proxy::recall::RecallError;
 use crate::pubsub::PubSub;
 use crate::pubsub::subscription_start::Start;

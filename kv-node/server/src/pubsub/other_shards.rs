@@ -27,8 +27,8 @@ use super::subscriptions::{Kind, Published, Subscriber, Subscribers};
 use super::{PubSub, notifications};
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::Letter;
+use crate::clients::shard_positions::{Intake, ShardPosition, ShardPositions};
 use crate::proxy::attachment::Attachment;
-use crate::proxy::attachment::shard_positions::{Intake, ShardPosition, ShardPositions};
 use crate::proxy::messages::Interest;
 use crate::replication::backend::kept_messages_bytes_max;
 

@@ -16,7 +16,7 @@ use super::{PubSub, notifications};
 use crate::clients::connections::Connection;
 use crate::clients::mailbox::Letter;
 use crate::clients::presence::Present;
-use crate::proxy::attachment::shard_positions::ShardPosition;
+use crate::clients::shard_positions::ShardPosition;
 use crate::pubsub::subscription_start::{Start, Verdict};
 
 /// The channel on which a Sentinel announces a new leader.

@@ -47,7 +47,7 @@ use super::map::Shard;
 use super::recent::{self, Recent};
 use super::reports::Noted;
 use super::{directory, stored_members};
-use crate::proxy::attachment::shard_positions::ShardPosition;
+use crate::clients::shard_positions::ShardPosition;
 use crate::pubsub::other_shards::Progress;
 use crate::shards::ownership::{Card, Ownership, Stage};
 

@@ -4,7 +4,6 @@
 pub(crate) mod allowances;
 pub(crate) mod loans;
 pub(crate) mod ports;
-pub(crate) mod shard_positions;
 pub(crate) mod uncertainty;
 
 use std::collections::{HashSet, VecDeque};
@@ -29,9 +28,9 @@ use tokio::time::{Instant, sleep};
 
 use self::allowances::{Allowance, Grants};
 use self::ports::ProxyPorts;
-use self::shard_positions::Intake;
 use self::uncertainty::Uncertainty;
 use crate::clients::connections::NODE_IDS;
+use crate::clients::shard_positions::Intake;
 use crate::replication::backend::Backend;
 
 /// The most scripts, and their most bytes, that a proxy keeps for one client. Then it forgets the

@@ -27,10 +27,10 @@ use kv_store::{Index, Space, Version};
 
 use super::error::AttachError;
 use super::token::count;
+use crate::clients::shard_positions::{Intake, ShardPosition, ShardPositions};
 use crate::clients::watched::{Tracked, Watched, Watches};
 use crate::command::{self, Action, catalog};
 use crate::node::client::{Client, Replies};
-use crate::proxy::attachment::shard_positions::{Intake, ShardPosition, ShardPositions};
 use crate::proxy::attachment::uncertainty::Uncertainty;
 use crate::proxy::attachment::{Attachment, SCRIPTS_BYTES_MAX, SCRIPTS_COUNT_MAX};
 use crate::pubsub::subscriptions::{Kind, Subscriptions};

@@ -9,10 +9,10 @@ use kv_store::Index;
 use kv_store::unstable::{Slots, slot_of};
 
 use super::world::{Connection, Fault, Moment, World};
+use crate::clients::shard_positions::ShardPosition;
 use crate::node::Node;
 use crate::node::options::ShardOptions;
 use crate::planted::{Mistake, PLANTED};
-use crate::proxy::attachment::shard_positions::ShardPosition;
 use crate::pubsub::other_shards::Progress;
 use crate::shards::ownership::{Outgoing, Ownership, Phase};
 
