@@ -307,6 +307,21 @@ fn the_modules_of_each_crate_are_layers() {
     assert!(upward.is_empty(), "imports from a higher layer:\n{}", upward.join("\n"));
 }
 
+#[test]
+fn few_files_of_the_server_use_the_proxy() {
+    const FILES_COUNT_MAX: usize = 30;
+
+    let source = root().join("kv-node/server/src");
+    let mut files = Vec::new();
+    rust_files(&source, &mut files);
+    files.retain(|path| {
+        let text = std::fs::read_to_string(path).expect("utf-8 source");
+        let is_outside = !is_test(path) && !path.starts_with(source.join("proxy"));
+        is_outside && without_tests(&text).contains("use crate::proxy")
+    });
+    assert!((1..=FILES_COUNT_MAX).contains(&files.len()), "move what concerns the proxy into its folder: {files:#?}");
+}
+
 /// The published crates, each with its folder and the others that it may depend on. A row names
 /// only rows above it, so that dependencies go one way.
 pub(crate) const CRATES: [(&str, &str, &str); 13] = [

@@ -123,7 +123,8 @@ pub struct Node {
     pub(crate) counters: Arc<Counters>,
     pub(crate) slow: Slow,
     pub(crate) latencies: Latencies,
-    /// The recent figures of this node, if a task [records](crate::monitor::status::sampling::record) them.
+    /// The recent figures of this node, if a task
+    /// [records](crate::monitor::status::sampling::record) them.
     pub(crate) history: History,
     /// The figures of this node's shard, which the same task records.
     pub(crate) board: Board,

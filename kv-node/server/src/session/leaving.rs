@@ -6,20 +6,14 @@ use super::socket::Socket;
 use super::stream::ClientStream;
 use super::{End, Session, replica};
 use crate::command::Peer;
-use crate::proxy::attachment::Ending;
 use crate::proxy::session::Attaching;
 
 impl<S: ClientStream> Session<S> {
     /// Puts the frame that ends the link, if it has one. A node that stops lets the client move.
     pub(super) fn end_link(&mut self, end: &End) {
         let Socket { proxied: Some(proxied), inbox, outbox, .. } = &mut self.socket else { return };
-        if matches!(end, End::Answered) && !inbox.has_ended() && self.client.node.is_stopping.load(Relaxed) {
-            proxied.link.attachment().end_with(Ending::Move);
-            // The proxy may be gone; ignore the error.
-            let _ = proxied.link.hand_over(outbox);
-        }
-        // The proxy may be gone; ignore the error.
-        let _ = outbox.put(proxied.link.last_frame());
+        let moves = matches!(end, End::Answered) && !inbox.has_ended() && self.client.node.is_stopping.load(Relaxed);
+        proxied.link.end(outbox, moves);
     }
 
     /// Sends the waiting replies. Then it closes the connection, or goes on with another protocol.

@@ -18,7 +18,7 @@
 //!
 //! The memory of all connections together is limited by [`buffers`](crate::clients::buffers).
 //!
-//! The client of a proxy has the same session, with [some additions](proxied).
+//! The client of a proxy has the same session, with [some additions](crate::proxy).
 //!
 //! Most clients send one request at a time, so a batch has to be cheap. A session waits for its
 //! [`socket`] in one place, and other tasks wake it through one [signal](crate::clients::signal).

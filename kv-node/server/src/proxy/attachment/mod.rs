@@ -1,5 +1,5 @@
-//! What a node knows of the clients that are behind a proxy. [`session::proxied`](crate::session)
-//! explains how they are served.
+//! What a node knows of the clients that are behind a proxy. [`proxy`](crate::proxy) explains how
+//! they are served.
 
 pub(crate) mod allowances;
 pub(crate) mod loans;

@@ -40,6 +40,11 @@ impl Replay {
         self.kept_bytes = 0;
     }
 
+    /// The writes that have waited for an acknowledgment go on.
+    pub(crate) fn continue_submission(&self) {
+        self.attachment.allowance.lock().go_on();
+    }
+
     /// Counts the last request if it writes, with the reads before it.
     pub(crate) fn count_kept_bytes(&mut self, records: &Records<'_>) {
         let Some((last, earlier)) = records.undone().split_last() else { return };

@@ -201,6 +201,11 @@ impl Replay {
         Ok((Known::Executed(Box::new(recalled)), planning))
     }
 
+    /// The link ends within the batch. The proxy resumes the client, unless it was closed.
+    pub(crate) fn move_client(&self) {
+        self.attachment.end_with(Ending::Move);
+    }
+
     fn close(&self, reason: Uncertainty) -> Unsure {
         self.attachment.end_with(Ending::Unsure(reason));
         Unsure

@@ -385,12 +385,6 @@ impl Link {
         self.put(outbox, [], following)
     }
 
-    /// Gives a subscriber its last token before this node stops. The other nodes may have restarted
-    /// since its previous one, and cannot tell what was published before that.
-    pub(crate) fn hand_over(&mut self, outbox: &mut Outbox<impl AsyncWrite + Unpin>) -> io::Result<()> {
-        if self.listening != Listening::No { self.refresh(outbox, Following::Replies) } else { Ok(()) }
-    }
-
     /// Puts a frame without replies, which the proxy must have before the session goes on.
     pub(super) fn put_awaited(&mut self, outbox: &mut Outbox<impl AsyncWrite + Unpin>) -> io::Result<()> {
         self.flow.await_next_frame();
@@ -446,14 +440,24 @@ impl Link {
         put.inspect_err(|_| _ = self.connection.move_at_once())
     }
 
-    /// The frame with which the session ends, unless the proxy is to resume the client.
-    pub(crate) fn last_frame(&self) -> Option<Reply> {
+    /// Puts the last frames. If the client `moves`, the proxy is to resume it. The proxy may be
+    /// gone, so errors are ignored.
+    pub(crate) fn end(&mut self, outbox: &mut Outbox<impl AsyncWrite + Unpin>, moves: bool) {
+        if moves {
+            self.attachment.end_with(Ending::Move);
+        }
+        // The other nodes may have restarted since a subscriber's previous token, and cannot tell
+        // what was published before that.
+        if moves && self.listening != Listening::No {
+            let _ = self.refresh(outbox, Following::Replies);
+        }
+
         let reason = match self.attachment.ending() {
-            Some(Ending::Move) => return None,
-            Some(Ending::Unsure(uncertainty)) => uncertainty.reason(),
-            None => "",
+            Some(Ending::Move) => None,
+            Some(Ending::Unsure(uncertainty)) => Some(uncertainty.reason()),
+            None => Some(""),
         };
-        Some(encoded(&ToProxy::Close(reason)))
+        let _ = outbox.put(reason.map(|reason| encoded(&ToProxy::Close(reason))));
     }
 }
 

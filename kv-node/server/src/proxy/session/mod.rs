@@ -1,21 +1,4 @@
-//! Serves the clients of `kv-node proxy`, so that their connections outlive this node.
-//!
-//! Such a client is *attached* to the leader, for one term. Its session is an ordinary one, with
-//! these additions:
-//!
-//! 1. **Each write is executed in that term or never.** Every node keeps the outcome of an op, and
-//!    the receipt of a job, which has its reply.
-//! 2. **Each output has a [token](token).** It says where in the input the next leader begins, and
-//!    which requests have been answered. The proxy also keeps the [state](state) at that place.
-//! 3. **A write waits until the proxy has all earlier replies,** except the small ones that are
-//!    kept with it. Otherwise a read that runs again could see it. A long pipeline is split where
-//!    its [allowance](crate::proxy::attachment::allowances) ends, so that the nodes can keep its
-//!    outcomes.
-//! 4. **Where another client would get `CLUSTERDOWN` or `UNKNOWN`, the link ends.**
-//!
-//! The next leader makes sure that no earlier write can still be executed, restores the state, and
-//! [replays](crate::proxy::batch::Replay) the input. If it cannot be sure of a reply, it closes the
-//! connection. Decisions 49, 53 and 54 have the reasons.
+//! The link of an attached client, around its [session](crate::session).
 //!
 //! | file | job |
 //! |---|---|

@@ -21,7 +21,6 @@ use crate::jobs::{Job, Passenger, REPLIES_BYTES_MAX, Work};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::planted::{self, Mistake};
-use crate::proxy::attachment::Attachment;
 use crate::replication::errors;
 use crate::replication::staleness::Staleness;
 use crate::session::invariants::{broken, invariant};
@@ -178,8 +177,8 @@ impl Batch<'_> {
 /// Returns the replies to the first of these jobs, and tracks the keys that they have used.
 async fn run(client: &mut Client, jobs: &Arc<[Job]>) -> Vec<Frame> {
     let own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
-    let is_fenced = |_: &&Attachment| !jobs.iter().all(Job::is_read_only) && !planted::is(Mistake::JobsForwarded);
-    let mut frames = match client.attachment().filter(is_fenced) {
+    let is_fenced = || !jobs.iter().all(Job::is_read_only) && !planted::is(Mistake::JobsForwarded);
+    let mut frames = match client.attachment().filter(|_| is_fenced()) {
         Some(attachment) => client.node.jobs.execute_attached(jobs, attachment).await,
         None => client.node.jobs.execute_some(jobs).await,
     };

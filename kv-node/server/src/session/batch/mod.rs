@@ -55,7 +55,6 @@ use crate::jobs::REPLIES_BYTES_MAX;
 use crate::monitor::slow::Kind;
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::proxy::attachment::Ending;
 use crate::proxy::batch::Replay;
 use crate::replication::staleness::Staleness;
 
@@ -235,8 +234,8 @@ impl<'a> Batch<'a> {
         debug!(client = client.id(), answered_count = end, "closing a connection within a batch");
         self.records.cut_ready_at(end);
         if !client.connection.has_hung_up() {
-            if let Some(attachment) = client.attachment() {
-                attachment.end_with(Ending::Move);
+            if let Some(replay) = &self.replay {
+                replay.move_client();
             }
             client.node.connections.interrupt(&client.connection);
         }
@@ -269,8 +268,8 @@ impl<'a> Batch<'a> {
                 while has_writes && client.node.pause.paused().is_some() {
                     client.node.pause.changed().await;
                 }
-                if let Some(attachment) = client.attachment() {
-                    attachment.allowance.lock().go_on();
+                if let Some(replay) = &self.replay {
+                    replay.continue_submission();
                 }
             }
         }
