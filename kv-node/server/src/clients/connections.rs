@@ -17,6 +17,7 @@ use kv_repl::health::Obstacle;
 use kv_store::Index;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -45,6 +46,8 @@ const DISCONNECT_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Connections {
     /// By id.
     open: Mutex<BTreeMap<u64, Arc<Connection>>>,
+    /// Notified when the client of a proxy is added.
+    attached: Notify,
     /// The tickets of their blocking pops.
     pub(crate) tickets: Arc<ParkingTickets>,
 }
@@ -69,7 +72,19 @@ impl Connections {
             Entry::Occupied(other) => return Err(Arc::clone(other.get())),
             Entry::Vacant(place) => place.insert(Arc::clone(connection)),
         };
+        self.attached.notify_waiters();
         Ok(Listed { connections: self, id: connection.id })
+    }
+
+    /// Waits until a client is listed. Only that of a proxy can return with the same id.
+    pub(crate) async fn await_listing(&self, id: u64) {
+        loop {
+            let attached = self.attached.notified();
+            if self.get(id).is_some() {
+                return;
+            }
+            attached.await;
+        }
     }
 
     /// All connections in the order of their ids.
@@ -157,6 +172,9 @@ impl Drop for Listed<'_> {
     fn drop(&mut self) {
         if let Some(connection) = self.connections.open.lock().remove(&self.id) {
             connection.recipient.leave();
+            if let Some(attachment) = &connection.attachment {
+                attachment.unlisted.set(()).expect("an attachment is listed once");
+            }
         }
     }
 }

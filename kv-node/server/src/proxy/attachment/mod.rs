@@ -23,7 +23,7 @@ use kv_store::Term;
 use kv_store::values::stream::StreamId;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, sleep};
 
 use self::allowances::{Allowance, Grants};
@@ -60,6 +60,8 @@ pub(crate) struct Attachment {
     pub(crate) needs_token: AtomicBool,
     pub(crate) departure: Departure,
     pub(crate) allowance: Mutex<Allowance>,
+    /// Set when its session has ended, so that a later link can take its place.
+    pub(crate) unlisted: SetOnce<()>,
     ending: OnceLock<Ending>,
     wait: Mutex<WaitingRequest>,
     scripts: Mutex<Scripts>,
@@ -133,6 +135,7 @@ impl Attachment {
             needs_token,
             departure,
             allowance: Mutex::new(allowance),
+            unlisted: SetOnce::new(),
             ending,
             wait,
             scripts,

@@ -19,7 +19,7 @@ use kv_repl::unstable::{Note, notes_bytes_max};
 use kv_repl::{Replica, Role};
 use kv_store::{Outcome, Store, Term};
 use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tracing::debug;
 
 use super::discovery::refusal_of_proxy;
@@ -46,8 +46,6 @@ use crate::users::protection::{Admission, REFUSAL};
 const ATTACH_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a client waits for the one that gets its invalidations, which may resume later.
 const REDIRECT_TIME_MAX: Duration = Duration::from_secs(5);
-/// The pause between two looks at another connection.
-const LOOK_PAUSE: Duration = Duration::from_millis(2);
 /// Most bytes of the token and the items: before a login, and after it.
 const LOCKED_BYTES_MAX: usize = 64 << 10;
 const STATE_BYTES_MAX: usize = 128 << 20;
@@ -181,7 +179,10 @@ async fn resume<'a, S: ClientStream>(
         replies = unanswered_replies(node, attachment, &token).await?;
     }
     if token.is_logged_in {
-        await_redirect(node, stored.redirect()).await;
+        if let Some(id) = stored.redirect() {
+            // Without that client, its tracking is refused below.
+            let _ = timeout(REDIRECT_TIME_MAX, node.connections.await_listing(id)).await;
+        }
         stored.restore(&mut client, attachment, token.position).await?;
         node.parking.confirm_answered(attachment, token.answered);
         client.publish();
@@ -213,15 +214,13 @@ async fn replace_earlier_session<'a>(
             Ok(listed) => return Ok(listed),
             Err(other) => other,
         };
-        let is_earlier = |earlier: &Attachment| earlier.id == own.id && earlier.attempt < own.attempt;
-        if !other.attachment.as_deref().is_some_and(is_earlier) {
-            return Err(AttachError::Move);
-        }
+        let is_earlier = |earlier: &&Attachment| earlier.id == own.id && earlier.attempt < own.attempt;
+        let earlier = other.attachment.as_deref().filter(is_earlier).ok_or(AttachError::Move)?;
         // One that a limit or an operator has ended stays closed.
         if !other.signal.is_stopped() {
             other.move_at_once();
         }
-        sleep(LOOK_PAUSE).await;
+        earlier.unlisted.wait().await;
     }
 }
 
@@ -265,13 +264,6 @@ fn reply_in_receipt(reply: Bytes) -> Result<Frame, AttachError> {
     let mut reply = Frame::Encoded(reply);
     JobTrace::split_off(&mut reply);
     Ok(reply)
-}
-
-async fn await_redirect(node: &Node, redirect: Option<u64>) {
-    let until = Instant::now() + REDIRECT_TIME_MAX;
-    while redirect.is_some_and(|id| node.connections.get(id).is_none()) && Instant::now() < until {
-        sleep(LOOK_PAUSE).await;
-    }
 }
 
 /// Reads the frames with which a proxy resumes a client.
