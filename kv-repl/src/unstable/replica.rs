@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 
 use super::{AppendId, EntriesError, LockError, LogEnd, LogLock, Receipts};
 use crate::health::Health;
-use crate::types::{Entry, EntryId, Index};
+use crate::types::{Entry, EntryId, Index, Term};
 use crate::{NodeId, Replica, ReplicaConfig, StateMachine};
 
 pub trait ReplicaExt<S: StateMachine> {
@@ -40,6 +40,10 @@ pub trait ReplicaExt<S: StateMachine> {
         handler: impl Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync + 'static,
     );
     fn visible_log_end(&self) -> LogEnd;
+    fn wait_for_leadership(
+        &self,
+        is_wanted: impl Fn(Term, Option<NodeId>) -> bool + Send,
+    ) -> impl Future<Output = (Term, Option<NodeId>)> + Send;
     fn wait_until_visible(&self, end: LogEnd) -> impl Future<Output = ()> + Send;
     fn write_timeout(&self) -> Duration;
 }
@@ -127,6 +131,13 @@ impl<S: StateMachine> ReplicaExt<S> for Replica<S> {
 
     fn visible_log_end(&self) -> LogEnd {
         Replica::visible_log_end(self)
+    }
+
+    fn wait_for_leadership(
+        &self,
+        is_wanted: impl Fn(Term, Option<NodeId>) -> bool + Send,
+    ) -> impl Future<Output = (Term, Option<NodeId>)> + Send {
+        Replica::wait_for_leadership(self, is_wanted)
     }
 
     fn wait_until_visible(&self, end: LogEnd) -> impl Future<Output = ()> + Send {

@@ -219,14 +219,9 @@ impl Jobs {
         let all_ended = async {
             let _turn = self.unanswered.turn.lock().await;
             while let Some((leader, id)) = first() {
-                let term_ended = async {
-                    while replica.summary().term <= id.term() {
-                        sleep(CANCEL_PAUSE).await;
-                    }
-                };
                 tokio::select! {
                     biased;
-                    () = term_ended => {}
+                    _ = replica.wait_for_leadership(move |term, _| term > id.term()) => {}
                     () = cancel(&*self.replication.backend, replica, leader, id, replica.write_timeout()) => {}
                 }
                 self.unanswered.calls.lock().retain(|(_, other)| *other != id);

@@ -40,6 +40,8 @@ pub(crate) struct Listeners {
     /// The feed of applied messages, which is opened for the first listener.
     feed: OnceLock<Feed>,
     begun: Notify,
+    /// Wakes all waiters when another shard has reported its position.
+    pub(super) shard_reported: Notify,
     /// The messages of all entries up to this one are in the mailboxes.
     delivered_until: AtomicU64,
 }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_store::Index;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::subscription_start::Start;
@@ -36,7 +36,6 @@ use crate::replication::backend::kept_messages_bytes_max;
 const OWN_SHARE: usize = 4;
 /// How long a subscriber waits for reports that its earlier leader had already.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(1);
-const LOOK_PAUSE: Duration = Duration::from_millis(10);
 
 /// What a node of another shard says about the messages that it passes on.
 pub(crate) struct Progress {
@@ -193,7 +192,9 @@ impl PubSub {
     /// this shard's log.
     pub(crate) fn note_progress_of_shard(&self, shard: u64, progress: Progress) {
         let registry = &mut *self.listeners.lock();
-        let Some(age_min) = registry.other_shards.note(shard, progress) else { return };
+        let missed_age = registry.other_shards.note(shard, progress);
+        self.listeners.shard_reported.notify_waiters();
+        let Some(age_min) = missed_age else { return };
 
         let mut count = 0usize;
         for kind in [Kind::Channel, Kind::Pattern] {
@@ -239,8 +240,13 @@ impl PubSub {
     /// When a machine stops, all its shards change their terms at once.
     pub(crate) async fn await_reports(&self, positions: &ShardPositions) {
         let waiting = async {
-            while !self.has_reports(positions) {
-                sleep(LOOK_PAUSE).await;
+            loop {
+                // Before the check, so that no report is missed.
+                let reported = self.listeners.shard_reported.notified();
+                if self.has_reports(positions) {
+                    return;
+                }
+                reported.await;
             }
         };
         // The resume decides what a missing report means.

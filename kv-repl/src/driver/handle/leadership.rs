@@ -1,4 +1,4 @@
-//! The calls that give leadership to another node.
+//! The calls that give leadership to another node, or wait for it to change.
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -11,7 +11,32 @@ use crate::driver::shared::{CoreView, Stage};
 use crate::driver::traits::StateMachine;
 use crate::driver::transfer_call::{Answer, Request};
 use crate::raft::{Role, TransferRefused};
-use crate::types::NodeId;
+use crate::types::{NodeId, Term};
+
+impl<S: StateMachine> Replica<S> {
+    /// Waits for a term and a leader of which this is true, and returns them. Unlike
+    /// [`Replica::watch`], it does not wake for each entry. A node that has stopped stays in its
+    /// term without a leader, so the wait may never end. Cancel safe.
+    pub(crate) async fn wait_for_leadership(
+        &self,
+        is_wanted: impl Fn(Term, Option<NodeId>) -> bool,
+    ) -> (Term, Option<NodeId>) {
+        let shared = &self.inner.shared;
+        let mut core = shared.core.subscribe();
+        let mut stopped = shared.stopped.subscribe();
+        loop {
+            let now = shared.summary();
+            if is_wanted(now.term, now.leader) {
+                return (now.term, now.leader);
+            }
+            // The senders are part of `shared`, so neither wait can fail.
+            tokio::select! {
+                _ = core.changed() => {}
+                _ = stopped.changed() => {}
+            }
+        }
+    }
+}
 
 impl<S: StateMachine> Members<'_, S> {
     /// Makes the leader transfer its leadership to another voter, and returns when that node is the

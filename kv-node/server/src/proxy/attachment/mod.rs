@@ -14,11 +14,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use kv_node_lua::Digest;
 use kv_node_proxy::frame::ClientHello;
 use kv_repl::NodeId;
-use kv_repl::unstable::ReceiptId;
+use kv_repl::unstable::{ReceiptId, ReplicaExt};
 use kv_store::Term;
 use kv_store::values::stream::StreamId;
 use parking_lot::Mutex;
@@ -37,8 +36,8 @@ use crate::replication::backend::Backend;
 /// oldest.
 pub(crate) const SCRIPTS_COUNT_MAX: usize = 512;
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 8 << 20;
-/// A new leader is noticed within this time, also while entries are committed all the time.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a node looks whether it has loaded its data. A backend has no event for that.
+const LOADING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One client of a proxy, while this node serves it as the leader of one term.
 #[derive(Debug)]
@@ -261,20 +260,17 @@ impl Attachments {
             self.has_listener.notified().await;
             let Some(replica) = backend.replica() else {
                 // It is still loading its data.
-                sleep(10 * LOOK_INTERVAL).await;
+                sleep(LOADING_INTERVAL).await;
                 if self.leadership.receiver_count() > 0 {
                     self.has_listener.notify_one();
                 }
                 continue;
             };
 
-            let mut summaries = replica.watch();
-            while self.leadership.receiver_count() > 0
-                && let Some(summary) = summaries.next().await
-            {
-                let now = (summary.term, summary.leader);
-                self.leadership.send_if_modified(|before| mem::replace(before, now) != now);
-                sleep(LOOK_INTERVAL).await;
+            while self.leadership.receiver_count() > 0 {
+                let known = *self.leadership.borrow();
+                let now = replica.wait_for_leadership(move |term, leader| (term, leader) != known).await;
+                self.leadership.send_replace(now);
             }
         }
     }
