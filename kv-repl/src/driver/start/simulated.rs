@@ -206,6 +206,10 @@ impl<S: StateMachine> SimNode<S> {
         let applier = Applier::new(shared.clone(), reader.clone(), checkpoints.clone(), core.clone(), me, u64::MAX);
         let wires = Wires::default();
         let others = config.peers.iter().filter(|(id, _)| *id != config.id);
+        // Only a program that serves clients looks at the addresses in the status.
+        for (id, address) in others.clone().filter(|_| !config.client_address.is_empty()) {
+            shared.peers.lock().entry(*id).or_default().peer_address.clone_from(address);
+        }
         let links = others.map(|(id, address)| wires.dial(*id, vec![address.clone()])).collect();
         let log_tasks: Arc<Mutex<VecDeque<LogTask>>> = Arc::default();
         let queue = log_tasks.clone();
@@ -215,7 +219,7 @@ impl<S: StateMachine> SimNode<S> {
             raft: Raft::new(booted.node.me, options, begin, now),
             node: booted.node,
             nonce,
-            address: address_of(config.id),
+            address: address_of(config, config.id),
             desired: &desired,
             epochs,
             slew,
@@ -316,9 +320,22 @@ impl<S: StateMachine> SimNode<S> {
         let member = self.me();
         let is_one_way = self.task.link(peer.me().id).is_some() && peer.task.link(member.id).is_none();
         (is_one_way && self.core().configuration().is_member(member)).then(|| PeerEvent::Greeted {
-            peer: Greeting { member, is_empty: false, client_address: String::new(), refusal: oneshot::channel().0 },
-            address: address_of(member.id),
+            peer: Greeting {
+                member,
+                is_empty: false,
+                client_address: self.config.client_address.clone(),
+                refusal: oneshot::channel().0,
+            },
+            address: address_of(&self.config, member.id),
         })
+    }
+
+    /// Takes the client address from the greeting of a peer that it has dialed.
+    pub(crate) fn note_client_address(&self, peer: &Self) {
+        let address = &peer.config.client_address;
+        if let Some(view) = self.task.shared.peers.lock().get_mut(&peer.config.id).filter(|_| !address.is_empty()) {
+            view.client_address = Some(address.clone());
+        }
     }
 
     /// Delivers an event of a connection.
@@ -476,7 +493,7 @@ impl<S: StateMachine> SimNode<S> {
         let (reply, answer) = oneshot::channel();
         self.core.tell(NodeEvent::RequestMember {
             id,
-            wanted: DesiredMember { place, address: address_of(id) },
+            wanted: DesiredMember { place, address: address_of(&self.config, id) },
             reply,
         });
         answer
@@ -552,13 +569,13 @@ impl<S: StateMachine> SimNode<S> {
     }
 }
 
-fn address_of(id: NodeId) -> String {
-    format!("host-{id}")
+fn address_of(config: &ReplicaConfig, id: NodeId) -> String {
+    let (_, address) = config.peers.iter().find(|(peer, _)| *peer == id).expect("all machines are listed");
+    address.clone()
 }
 
 /// The settings of a simulated node.
-pub(crate) fn sim_config(id: NodeId, peers: &[NodeId], dir: &Path, raft: raft::Options) -> ReplicaConfig {
-    let peers = peers.iter().map(|peer| (*peer, address_of(*peer)));
+pub(crate) fn sim_config(id: NodeId, peers: Vec<(NodeId, String)>, dir: &Path, raft: raft::Options) -> ReplicaConfig {
     let compare_interval = Duration::from_millis(700);
     let epoch_interval = Duration::from_secs(2);
     let scrub_bytes_per_second = 0;

@@ -536,12 +536,12 @@ impl<W: Workload> Simulation<W> {
         if self.machines[node].is_up() {
             return;
         }
-        let peers: Vec<NodeId> = self.machines.iter().map(|machine| machine.id).collect();
+        let peers = self.machines.iter().map(|machine| (machine.id, machine.peer_address.clone())).collect();
         let full = self.machines[node].full_until > self.now;
         self.machines[node].set_full(full);
         trace::set_context(self.now, Some(node));
         let factory = self.workload.factory(self.machines[node].machine_level_max());
-        match self.machines[node].start(&peers, &self.options, self.now, factory) {
+        match self.machines[node].start(peers, &self.options, self.now, factory) {
             Ok(true) if self.machines[node].empty.is_some() => {
                 let life = self.machines[node].life;
                 self.plan_within(Duration::from_millis(1), Event::Greet { node, life });

@@ -178,6 +178,9 @@ impl<W: Workload> Simulation<W> {
         let connection = self.network.connections;
         self.notify(from, PeerEvent::Connected { peer, connection, level_max: LEVEL_MAX });
         let nodes = self.machines[from].node.as_ref().zip(self.machines[to].node.as_ref());
+        if let Some((dialer, peer)) = nodes {
+            dialer.note_client_address(peer);
+        }
         if let Some(greeting) = nodes.and_then(|(dialer, peer)| dialer.greeting_to(peer)) {
             self.notify(to, greeting);
         }

@@ -34,6 +34,9 @@ fn log_options() -> kv_wal::Options {
 
 pub(super) struct Machine<S: StateMachine> {
     pub(super) id: NodeId,
+    pub(super) peer_address: String,
+    /// Empty unless a program serves clients there.
+    pub(super) client_address: String,
     home: PathBuf,
     log_disk: Disk,
     checkpoint_disk: Disk,
@@ -120,6 +123,8 @@ impl<S: StateMachine> Machine<S> {
         let seed = random.draw();
         Machine {
             id,
+            peer_address: format!("host-{id}"),
+            client_address: String::new(),
             log_disk: Disk::new(&home, "log", seed),
             checkpoint_disk: Disk::new(&home, "checkpoints", !seed),
             host: Arc::new(SimHost::new(random.draw())),
@@ -171,13 +176,14 @@ impl<S: StateMachine> Machine<S> {
     /// Starts the node from its disk. Returns false if the disk is beyond repair.
     pub(super) fn start(
         &mut self,
-        peers: &[NodeId],
+        peers: Vec<(NodeId, String)>,
         options: &Options,
         now: Duration,
         factory: Option<Arc<dyn MachineFactory<S>>>,
     ) -> Result<bool, StartError> {
         assert!(!self.is_up(), "a process runs already");
         let mut config = sim_config(self.id, peers, &self.checkpoint_disk.dir(), options.clone());
+        config.client_address.clone_from(&self.client_address);
         config.machine_level_max = Some(self.machine_level_max());
         config.raft.serves_lease_reads = self.serves_lease_reads;
         config.scrub_bytes_per_second = u64::from(self.scrubs);

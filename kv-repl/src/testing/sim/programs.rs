@@ -35,6 +35,17 @@ impl<W: Workload> Cluster<W> {
         }
     }
 
+    /// Gives the node at each position a client address and a peer address, so that the programs of
+    /// several clusters can tell their nodes apart. Call it before the first step.
+    pub fn set_addresses(&mut self, client: impl Fn(usize) -> String, peer: impl Fn(usize) -> String) {
+        for (node, machine) in self.0.machines.iter_mut().enumerate() {
+            (machine.client_address, machine.peer_address) = (client(node), peer(node));
+        }
+        for node in 0..self.0.machines.len() {
+            self.0.kill_and_restart(node);
+        }
+    }
+
     /// Restarts the nodes of the previous release as the newest one, so that the level rises.
     pub fn upgrade(&mut self) {
         self.0.upgrade_all();
