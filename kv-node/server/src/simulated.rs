@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use kv_repl::Replica;
+use kv_repl::transport::Transport;
+use kv_repl::unstable::{AnyTransport, ReplicaExt};
 use kv_store::Store;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -19,6 +21,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::options::{About, NodeOptions};
 pub use crate::session::ClientStream;
+use crate::shards::bus::{Bus, BusTransport};
 use crate::users::rules::LOOK_INTERVAL;
 use crate::{command, server, session};
 
@@ -52,6 +55,21 @@ impl SimulatedServer {
             }
         });
         SimulatedServer { node, executor: executor.boxed_local() }
+    }
+
+    /// Does the work of this node for its shard, as `kv-node serve` does. It reaches the other
+    /// shards over `transport`. Its task panics where the node would stop.
+    pub fn serve_shard(&self, transport: impl Transport) {
+        let shards = self.node.shards.clone().expect("its options name a shard");
+        let described = Arc::clone(&self.node);
+        let bus = Bus {
+            transport: Arc::new(BusTransport::new(AnyTransport::new(transport))),
+            shards: Arc::clone(&shards),
+            store: self.node.backend.replica().expect("it runs on one").for_background().into(),
+            describe: Box::new(move || described.whole_shard()),
+        };
+        tokio::spawn(bus.run());
+        tokio::spawn(async move { panic!("a node of a shard stops\n{}", shards.run().await) });
     }
 
     /// Starts the session of a client that has connected at this time.
