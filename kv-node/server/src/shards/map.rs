@@ -11,7 +11,7 @@ use super::Shards;
 use super::figures::Figures;
 use crate::node::options::split_address;
 use crate::replication::peers::is_reachable;
-use crate::shards::ownership::{Ownership, Released, as_text};
+use crate::shards::ownership::{Ownership, Released, SlotState, as_text};
 
 /// One shard, as one of its nodes sees it. An unsharded cluster is one shard with all slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,11 +196,17 @@ impl Shards {
     pub(crate) fn owner(&self, slot: u16, own: Option<&Ownership>) -> Owner {
         let others = self.reports.read();
         let claiming = others.values().filter(|shard| shard.slots.contains(slot)).max_by_key(|shard| shard.epoch);
-        let released = own.into_iter().flat_map(|own| self.released_lately(own));
-        let released = released.chain(others.values().flat_map(|shard| &shard.released));
-        let number = claiming.map(|shard| shard.number);
-        let number =
-            number.or_else(|| Some(released.filter(|one| one.slots.contains(slot)).max_by_key(|one| one.at_ms)?.to));
+        let has_slot = |one: &&Released| one.slots.contains(slot);
+        let own_release = own.and_then(|own| self.released_lately(own).find(has_slot));
+
+        // The times of releases come from the clocks of different shards. So the release that has
+        // brought the slot here can seem later than the one that has passed it on.
+        let has_passed_on = own_release.is_some() && own.is_some_and(|own| own.state_of(slot) != SlotState::Arriving);
+        let is_outdated = |one: &Released| has_passed_on && one.to == self.options.shard;
+        let reported = others.values().flat_map(|shard| &shard.released).filter(has_slot);
+        let released = own_release.into_iter().chain(reported.filter(|one| !is_outdated(one)));
+
+        let number = claiming.map(|shard| shard.number).or_else(|| Some(released.max_by_key(|one| one.at_ms)?.to));
         match number {
             Some(number) if number == self.options.shard => Owner::ThisShardSoon,
             Some(number) => Owner::Shard(number),
