@@ -73,6 +73,13 @@ pub(crate) enum Recalled {
     Outcome(Label, Outcome),
 }
 
+impl Recalled {
+    /// Whether this is a blocking pop that has found nothing, and has gone on waiting.
+    fn is_empty_attempt_of(&self, request: Request<'_>) -> bool {
+        matches!(self, Recalled::Reply(reply) if is_pop(request) && Resuming::is_empty_attempt(reply))
+    }
+}
+
 /// What is known of one request.
 pub(crate) enum Known {
     Nothing,
@@ -144,8 +151,16 @@ impl Replay {
 
     /// Whether an earlier leader has handled the request at this position, and the requests from it
     /// on have left a trace.
-    pub(crate) fn is_replayed(&self, position: usize) -> bool {
+    fn is_replayed(&self, position: usize) -> bool {
         self.number(position) < self.answered || self.has_replies()
+    }
+
+    /// Whether this request is not checked against the slots, and so need not wait for a hand-over.
+    /// A pop that has only found nothing is checked like a new request.
+    pub(crate) fn skips_slots(&self, position: usize, request: Request<'_>) -> bool {
+        let number = self.number(position);
+        let runs_again = self.replies.get(&number).is_some_and(|recalled| recalled.is_empty_attempt_of(request));
+        number < self.answered || self.has_replies() && !runs_again
     }
 
     /// Call this before the next request is handled. Returns what is known of it, and how to handle
@@ -179,7 +194,7 @@ impl Replay {
         let Some(recalled) = self.replies.remove(&number) else { return Ok((Known::Nothing, Planning::Replayed)) };
         let (planning, is_checked_again) = match &recalled {
             // The pop has found nothing, so it waits on as a new request.
-            Recalled::Reply(reply) if is_pop(request) && Resuming::is_empty_attempt(reply) => {
+            _ if recalled.is_empty_attempt_of(request) => {
                 return Ok((Known::Nothing, owned::planning_for(records, client, request)));
             }
             Recalled::Reply(_) => (Planning::Replayed, planted::is(Mistake::ChecksBeforeReceipt)),

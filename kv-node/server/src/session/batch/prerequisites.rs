@@ -64,8 +64,8 @@ impl Batch<'_> {
         if command::is_refused(client, request) {
             self.meet(client, request, Prerequisite::NewestRules).await;
         }
-        let is_replayed = self.replay.as_ref().is_some_and(|replay| replay.is_replayed(self.records.len()));
-        while !is_replayed
+        let skips_slots = self.replay.as_ref().is_some_and(|replay| replay.skips_slots(self.records.len(), request));
+        while !skips_slots
             && let Some(state) = again::unsettled(client, request)
             && self.meet(client, request, Prerequisite::Slot(state)).await
         {}
