@@ -14,6 +14,8 @@ use crate::network::within;
 use crate::requests::{Command, Form, Key, Outcome, Request};
 use crate::resp::{Closed, Socket, Value, words};
 use crate::scene::{Phase, Route, Scene};
+use crate::shards::moving_slot;
+use crate::shards::refusals::Refusal;
 use crate::system::now;
 
 /// The longest pause between two pipelines.
@@ -25,15 +27,20 @@ const QUORUM_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Runs one client until the end of the run, over one connection after the other.
 pub(crate) async fn run(scene: Arc<Scene>, number: usize) {
+    let mut redirect = None;
     while scene.phase() == Phase::Faults {
-        let route = if number.is_multiple_of(2) { Route::Proxy } else { Route::any_node() };
+        let draw_route = || if number.is_multiple_of(2) { scene.any_proxy_port() } else { scene.any_node() };
+        let route = redirect.take().unwrap_or_else(draw_route);
         let mut client = Client::connect(&scene, &format!("client {number}"), route).await;
         if client.work().await.is_err() {
             debug!(client = client.name, "has lost its connection");
-            if route == Route::Proxy {
+            if route.is_proxied() {
                 let case = client.into_closing_case().await;
                 scene.count(case.unwrap_or_else(|facts| panic!("the proxy has closed a client\n{facts}")));
             }
+        } else if client.redirect.is_some() {
+            redirect = client.redirect;
+            continue;
         }
         sleep(within(PAUSE_MAX)).await;
     }
@@ -62,6 +69,8 @@ pub(crate) struct Client {
     subscription: Option<usize>,
     /// The values that it trusts, if it tracks keys.
     cache: Option<BTreeMap<Key, String>>,
+    /// Where its last pipeline was told that the moving slot is.
+    redirect: Option<Route>,
 }
 
 impl Client {
@@ -69,7 +78,7 @@ impl Client {
         let (connection, name) = {
             let connections = &mut scene.history.lock().connections;
             let name = format!("{name}/{} at {route:?}", connections.len());
-            let is_proxied = route == Route::Proxy;
+            let is_proxied = route.is_proxied();
             connections.push(Connection { name: name.clone(), is_proxied, ..Connection::default() });
             (connections.len() - 1, name)
         };
@@ -86,6 +95,7 @@ impl Client {
             is_unsettled: false,
             subscription: None,
             cache: None,
+            redirect: None,
         }
     }
 
@@ -99,6 +109,11 @@ impl Client {
                     let pipeline = self.draw_pipeline();
                     self.exchange(pipeline).await?;
                 }
+            }
+            // A cluster client keeps its connections, so some stay until the slot returns.
+            self.redirect.take_if(|_| fastrand::u8(..4) == 0);
+            if self.redirect.is_some() {
+                return Ok(());
             }
             self.listen(within(PAUSE_MAX)).await?;
         }
@@ -121,7 +136,7 @@ impl Client {
         let others = [Command::Publish(token), Command::Unsubscribe(subscription), Command::Get(Key::Plain)];
         let pipeline: Vec<_> = [script].into_iter().chain(others.map(Request::plain)).collect();
         let first = self.record(&pipeline);
-        self.socket.send_whole(&pipeline.iter().flat_map(Request::parts).collect::<Vec<_>>());
+        self.socket.send_whole(&self.parts_of(&pipeline));
         // The subscription is only complete up to the client's own message.
         let received = self.receive(first).await;
 
@@ -158,7 +173,7 @@ impl Client {
     pub(crate) async fn set(&mut self, line: &str) -> Result<(), Closed> {
         self.socket.send(&[words(line)]).await;
         match self.next_reply().await? {
-            Value::Error(error) if self.route == Route::Proxy => panic!("the proxy has passed on an error\n{error}"),
+            Value::Error(error) if self.route.is_proxied() => panic!("the proxy has passed on an error\n{error}"),
             Value::Error(_) => Err(Closed),
             _ => Ok(()),
         }
@@ -166,6 +181,12 @@ impl Client {
 
     fn draw_pipeline(&mut self) -> Vec<Request> {
         let mut pipeline: Vec<_> = (0..fastrand::usize(1..=5)).map(|_| self.draw_request()).collect();
+        // The messages of different shards have no common order, so nobody subscribes there.
+        if self.scene.layout.is_sharded() {
+            pipeline.iter_mut().for_each(Request::keep_to_one_slot);
+            return pipeline;
+        }
+
         // The guarantees for messages need a client that waits for the confirmation.
         match self.subscription {
             None if self.has_resp3 && fastrand::u8(..3) == 0 => {
@@ -227,8 +248,12 @@ impl Client {
     /// Sends a pipeline, and records its outcomes. Returns the last operation.
     pub(crate) async fn exchange(&mut self, pipeline: Vec<Request>) -> Result<Operation, Closed> {
         let first = self.record(&pipeline);
-        self.socket.send(&pipeline.iter().flat_map(Request::parts).collect::<Vec<_>>()).await;
+        self.socket.send(&self.parts_of(&pipeline)).await;
         self.receive(first).await
+    }
+
+    fn parts_of(&self, pipeline: &[Request]) -> Vec<Vec<String>> {
+        pipeline.iter().flat_map(|request| request.parts(self.scene.layout)).collect()
     }
 
     /// Adds a pipeline to the history, and returns the place of its first operation.
@@ -252,7 +277,7 @@ impl Client {
         let mut operations = self.with_operations(|operations| operations[first..].to_vec());
         for (place, operation) in (first..).zip(&mut operations) {
             let mut replies = Vec::new();
-            for _ in operation.request.parts() {
+            for _ in operation.request.parts(self.scene.layout) {
                 replies.push(self.next_reply().await?);
             }
 
@@ -281,8 +306,9 @@ impl Client {
             operation.outcome = Outcome::Denied;
         }
         let is_served = !matches!(operation.outcome, Outcome::Unknown | Outcome::Refused(_));
+        let is_due_to_move = self.scene.layout.is_sharded() && self.note_refusal_of_shard(operation);
         assert!(
-            is_served || self.route != Route::Proxy,
+            is_served || is_due_to_move || !self.route.is_proxied(),
             "the proxy has passed on an error\n{}: {operation}",
             self.name
         );
@@ -317,15 +343,27 @@ impl Client {
         }
     }
 
+    /// Returns whether the operation has got an error that a move may cause on any route.
+    fn note_refusal_of_shard(&mut self, operation: &Operation) -> bool {
+        let Some(refusal) = Refusal::of(operation, self.route) else { return false };
+        self.scene.count(refusal.name());
+        if let Refusal::Moved { slot, to } = refusal
+            && slot == moving_slot()
+        {
+            self.redirect = Some(to);
+        }
+        true
+    }
+
     fn has_had_quorum_since(&self, since: Duration) -> bool {
         match self.route {
-            Route::Proxy => true,
+            Route::Proxy | Route::ShardPort(_) => true,
             Route::Node(node) => self.scene.has_had_leader_since(node, since) && now() - since < QUORUM_WAIT_MAX,
         }
     }
 
     async fn next_reply(&mut self) -> Result<Value, Closed> {
-        let patience = if self.route == Route::Proxy { Duration::MAX } else { DIRECT_TIMEOUT };
+        let patience = if self.route.is_proxied() { Duration::MAX } else { DIRECT_TIMEOUT };
         self.has_request_under_way = true;
         loop {
             let value = timeout(patience, self.socket.next()).await.map_err(|_| Closed)??;
@@ -358,7 +396,7 @@ impl Client {
             }
             ["invalidate", ref names @ ..] => {
                 let cache = self.cache.as_mut().expect("an invalidation without tracking");
-                cache.retain(|key, _| !names.is_empty() && !names.contains(&key.name()));
+                cache.retain(|key, _| !names.is_empty() && !names.contains(&&*self.scene.layout.tagged(key.name())));
             }
             _ => return Some(value),
         }
@@ -367,7 +405,8 @@ impl Client {
 
     /// Records the cache once this node has applied all writes, and has sent their invalidations.
     async fn hand_in_cache(&mut self) -> Result<(), Closed> {
-        self.set("EXISTS free:absent").await?;
+        // The shard may no longer have the slot of the keys.
+        self.set(if self.scene.layout.is_sharded() { "DBSIZE" } else { "EXISTS free:absent" }).await?;
         self.listen(Duration::from_millis(100)).await?;
         let cached = self.cache.take().into_iter().flatten().map(|(key, value)| (self.connection, key, value));
         self.scene.history.lock().cached.extend(cached);
@@ -376,8 +415,8 @@ impl Client {
 
     /// The [case](closings::case_of) in which the proxy has closed it.
     pub(crate) async fn into_closing_case(self) -> Result<&'static str, String> {
-        let Client { scene, connection, has_request_under_way, socket, .. } = self;
+        let Client { scene, route, connection, has_request_under_way, socket, .. } = self;
         let closing = socket.into_closing().await;
-        closings::case_of(&scene, &ClosedClient { connection, has_request_under_way, closing })
+        closings::case_of(&scene, &ClosedClient { route, connection, has_request_under_way, closing })
     }
 }

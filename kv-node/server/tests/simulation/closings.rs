@@ -8,10 +8,11 @@ use std::time::Duration;
 use kv_node_proxy::{Cause, Closing};
 use kv_server::unstable::clients::uncertainty::Uncertainty;
 
-use crate::NODES_COUNT;
 use crate::history::{History, Operation};
+use crate::layout::nodes_of;
 use crate::requests::{Command, Key, Outcome};
-use crate::scene::Scene;
+use crate::scene::{Route, Scene};
+use crate::shards::refusals::Refusal;
 
 /// When a node was last unable to help a client that resumes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,6 +25,7 @@ pub(crate) struct Lapses {
 
 /// A client whose connection to the proxy has ended.
 pub(crate) struct ClosedClient {
+    pub(crate) route: Route,
     /// Its place in the history.
     pub(crate) connection: usize,
     pub(crate) has_request_under_way: bool,
@@ -34,7 +36,8 @@ pub(crate) struct ClosedClient {
 /// The name of the case. An error if the manual promises that this client stays connected.
 pub(crate) fn case_of(scene: &Scene, client: &ClosedClient) -> Result<&'static str, String> {
     let history = scene.history.lock();
-    let lapses = *scene.lapses.lock();
+    let shard = if let Route::ShardPort(shard) = client.route { shard } else { 0 };
+    let lapses = scene.lapses.lock()[nodes_of(shard)].to_vec();
     let operations = &history.connections[client.connection].operations[..];
     let unanswered = operations.iter().position(|operation| operation.outcome == Outcome::Unknown);
     let (answered, unanswered) = operations.split_at(unanswered.unwrap_or(operations.len()));
@@ -62,6 +65,12 @@ pub(crate) fn case_of(scene: &Scene, client: &ClosedClient) -> Result<&'static s
     {
         return Ok("closed_for_permissions");
     }
+    if is(Uncertainty::AcceptedNow)
+        && let Some(next) = unanswered.first()
+        && answered.iter().any(|it| it.sent_at == next.sent_at && Refusal::of(it, client.route) == Some(Refusal::Stuck))
+    {
+        return Ok("closed_for_stuck_move");
+    }
 
     let name = &history.connections[client.connection].name;
     Err(format!("{name}, in step at {since:?}: {:?}\n{lapses:?}", client.closing))
@@ -79,7 +88,7 @@ fn last_in_step(answered: &[Operation], next: Option<&Operation>) -> Duration {
 
 /// That takes several faults at once: the leader and another node have forgotten, and the third one
 /// has too, or cannot be asked.
-fn has_no_reachable_node_kept(lapses: &[Lapses; NODES_COUNT], since: Duration) -> bool {
+fn has_no_reachable_node_kept(lapses: &[Lapses], since: Duration) -> bool {
     lapses.iter().filter(|node| node.forgot_at >= since).count() >= 2
         && lapses.iter().all(|node| node.forgot_at.max(node.unreachable_at) >= since)
 }

@@ -23,10 +23,10 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    /// `last` is the transaction that has read everything at the end.
-    pub(crate) fn of(history: &History, last: &Operation) -> Facts {
+    /// `last` has the transactions that have read everything at the end.
+    pub(crate) fn of(history: &History, last: &[Operation]) -> Facts {
         let mut facts = Facts::default();
-        for (command, reply) in last.steps() {
+        for (command, reply) in last.iter().flat_map(Operation::steps) {
             match (command, reply.expect("the last read has succeeded")) {
                 (Command::Get(key), Value::Text(value)) => facts.add_value(key, value),
                 (Command::ListEntries, entries) => facts.entries = command.tokens_in(entries),

@@ -1,6 +1,7 @@
-//! The connections of clients and of the proxy. Those between nodes belong to kv-repl's simulator.
+//! The connections of clients, of the proxy and between shards. Those within a shard belong to
+//! kv-repl's simulator.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::pin::Pin;
@@ -34,8 +35,8 @@ pub(crate) struct Network {
     pub(crate) forgery: Mutex<Option<(&'static str, &'static str)>>,
     /// The pipes that have segments on their way.
     busy: Mutex<Vec<Arc<Mutex<Pipe>>>>,
-    /// The connections that each node has not accepted yet, with their start; `None` if it is down.
-    backlogs: Mutex<[Option<Backlog>; crate::NODES_COUNT]>,
+    /// The connections that each running node has not accepted yet, with their start.
+    backlogs: Mutex<BTreeMap<usize, Backlog>>,
     /// Covers all bytes that have arrived, and their times.
     transcript: Mutex<DefaultHasher>,
 }
@@ -86,18 +87,22 @@ impl Network {
     /// Connects to the client port of a node.
     pub(crate) fn dial(self: &Arc<Self>, node: usize) -> io::Result<Stream> {
         let mut backlogs = self.backlogs.lock();
-        let backlog = backlogs[node].as_mut().ok_or(io::ErrorKind::ConnectionRefused)?;
+        let backlog = backlogs.get_mut(&node).ok_or(io::ErrorKind::ConnectionRefused)?;
         let (near, far) = self.pair();
         backlog.push((far, Instant::now()));
         Ok(near)
     }
 
     pub(crate) fn set_listening(&self, node: usize, is_listening: bool) {
-        self.backlogs.lock()[node] = is_listening.then(Vec::new);
+        let mut backlogs = self.backlogs.lock();
+        backlogs.remove(&node);
+        if is_listening {
+            backlogs.insert(node, Vec::new());
+        }
     }
 
     pub(crate) fn accept(&self, node: usize) -> Backlog {
-        self.backlogs.lock()[node].as_mut().map(std::mem::take).unwrap_or_default()
+        self.backlogs.lock().get_mut(&node).map(std::mem::take).unwrap_or_default()
     }
 
     /// When the next segment arrives.
@@ -180,6 +185,13 @@ impl Cable {
     /// No more segments arrive at the near end.
     pub(crate) fn withhold_input(&self) {
         self.input.upgrade().expect("it is connected").lock().held_until = Duration::MAX;
+    }
+
+    /// No segment arrives at either end before this time.
+    pub(crate) fn hold_until(&self, until: Duration) {
+        for pipe in [&self.input, &self.output].into_iter().filter_map(Weak::upgrade) {
+            pipe.lock().held_until = until;
+        }
     }
 
     /// Resets the near end. The far end is reset too, or still gets all that was sent, but late.

@@ -4,6 +4,7 @@
 //! values show which writes have run, how often, and in which order.
 
 use crate::cells::CellCommand;
+use crate::layout::Layout;
 use crate::resp::{Value, words};
 
 pub(crate) type Token = u32;
@@ -165,12 +166,32 @@ impl Request {
         self.commands.iter().all(|command| command.only_reads())
     }
 
+    /// On shards, the commands of a script or transaction must be in one slot.
+    pub(crate) fn keep_to_one_slot(&mut self) {
+        if self.commands.iter().all(|command| command.key() == Some(Key::Guarded)) {
+            return;
+        }
+        for command in &mut self.commands {
+            if let Command::Get(key @ Key::Guarded) | Command::Append(key @ Key::Guarded, _) = command {
+                *key = Key::Plain;
+            }
+        }
+    }
+
     /// What is sent for it. Each part has one reply.
-    pub(crate) fn parts(&self) -> Vec<Vec<String>> {
-        let lines = self.commands.iter().map(|command| command.line());
+    pub(crate) fn parts(&self, layout: Layout) -> Vec<Vec<String>> {
+        let lines = self.commands.iter().map(|command| layout.tagged(&command.line()));
         let script = |name: &str| {
-            let keys: Vec<_> = self.commands.iter().filter_map(|command| Some(command.key()?.name())).collect();
-            let head = [name, SCRIPT, &keys.len().to_string()].into_iter().chain(keys).map(str::to_owned).collect();
+            let mut keys: Vec<_> = self.commands.iter().filter_map(|command| Some(command.key()?.name())).collect();
+            // Only a declared key gets a script redirected.
+            if keys.is_empty() && layout.is_sharded() {
+                keys.push("free:absent");
+            }
+            let head = [name, SCRIPT, &keys.len().to_string()]
+                .into_iter()
+                .chain(keys)
+                .map(|word| layout.tagged(word))
+                .collect();
             vec![[head, lines.clone().collect::<Vec<_>>()].concat()]
         };
         let plain = || lines.clone().map(|line| words(&line));
@@ -193,7 +214,9 @@ impl Request {
                 "NOPERM" => Outcome::Denied,
                 "OOM" => Outcome::Full,
                 "UNKNOWN" => Outcome::Unknown,
-                "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" | "MISCONF" | "EXECABORT" => Outcome::Refused(error.clone()),
+                "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" | "MISCONF" | "EXECABORT" | "MOVED" => {
+                    Outcome::Refused(error.clone())
+                }
                 _ => panic!("an unexpected error for {self:?}: {error}"),
             };
         }

@@ -98,7 +98,7 @@ fn closing_after_restart(mistake: Option<Mistake>, fault: Fault) -> Option<Resul
             scene.plan(Duration::ZERO, Disturbance::AtNode(node, fault));
             sleep(Duration::from_millis(2100)).await;
             let transfer = format!("KV.TRANSFERLEADER {}", node + 1);
-            while !succeeds(&scene, Route::any_node(), &transfer, |_| true).await {
+            while !succeeds(&scene, scene.any_node(), &transfer, |_| true).await {
                 sleep(Duration::from_millis(10)).await;
             }
         };

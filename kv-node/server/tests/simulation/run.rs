@@ -13,9 +13,11 @@ use tracing::Level;
 use crate::cells::Tolerance;
 use crate::facts::Facts;
 use crate::history::History;
+use crate::layout::Layout;
 use crate::model::Model;
 use crate::requests::{Command, Form, Outcome};
 use crate::scene::Scene;
+use crate::shards::refusals::has_failed_watch;
 use crate::world::World;
 use crate::{order, scenario, system};
 
@@ -37,14 +39,15 @@ pub(crate) type Counts = BTreeMap<String, u64>;
 pub(crate) fn run(
     seed: u64,
     settings: Settings,
+    layout: Layout,
     mistake: Option<Mistake>,
     trace: Option<impl Write + Send + 'static>,
 ) -> Counts {
     on_own_thread(move || {
         PLANTED.set(mistake);
         match trace {
-            Some(trace) => traced(Level::TRACE, trace, || simulate(seed, &settings)),
-            None => simulate(seed, &settings),
+            Some(trace) => traced(Level::TRACE, trace, || simulate(seed, &settings, layout)),
+            None => simulate(seed, &settings, layout),
         }
     })
 }
@@ -55,27 +58,27 @@ pub(crate) fn on_own_thread<T: Send + 'static>(simulate: impl FnOnce() -> T + Se
     running.expect("a thread").join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Starts the clock and the cluster.
-pub(crate) fn begin(seed: u64, settings: &Settings) -> (Arc<Scene>, World) {
+/// Starts the clock and the clusters.
+pub(crate) fn begin(seed: u64, settings: &Settings, layout: Layout) -> (Arc<Scene>, World) {
     system::set_time(Duration::ZERO);
     system::seed(seed);
     let _ = RandomState::new();
-    let cluster = World::cluster(seed, settings);
-    // Its directory has taken more random numbers if another run of this seed had the same name.
+    let clusters = World::clusters(seed, settings, layout);
+    // A directory has taken more random numbers if another run of this seed had the same name.
     system::seed(seed);
 
-    let scene = Scene::new(settings, seed % 7 == FEW_OUTCOMES_SEED);
-    (Arc::clone(&scene), World::new(cluster, scene, seed % 2 == 1))
+    let scene = Scene::new(settings, layout, seed % 7 == FEW_OUTCOMES_SEED);
+    (Arc::clone(&scene), World::new(clusters, scene, seed % 2 == 1))
 }
 
-fn simulate(seed: u64, settings: &Settings) -> Counts {
-    let (scene, mut world) = begin(seed, settings);
+fn simulate(seed: u64, settings: &Settings, layout: Layout) -> Counts {
+    let (scene, mut world) = begin(seed, settings, layout);
     let evicts = seed % 4 >= 2;
     let last = world.play(scenario::play(Arc::clone(&scene), evicts));
 
     let history = scene.history.lock();
     let facts = Facts::of(&history, &last);
-    let early = world.cluster.time_tolerance();
+    let early = world.time_tolerance();
     let has_faults = Fault::ALL.iter().any(|fault| !settings.without.contains(fault));
     let tolerance = Tolerance { early, late: if has_faults { Duration::MAX } else { early } };
     let model = Model { history: &history, facts: &facts, parks_pops: world.is_drop_in, evicts, tolerance };
@@ -84,7 +87,7 @@ fn simulate(seed: u64, settings: &Settings) -> Counts {
 
     assert_eq!(world.buffered_bytes(), 0, "the buffers of clients that have left still count");
     let logged_count = world.logged.check(&history);
-    world.cluster.finish();
+    world.finish();
 
     let mut counts = count(&history);
     counts.insert("positions".to_owned(), positions_count as u64);
@@ -120,6 +123,7 @@ fn count(history: &History) -> Counts {
             is_watching |= matches!(operation.request.commands[0], Command::Watch { .. });
             let was_watching = operation.request.form == Form::Transaction && std::mem::take(&mut is_watching);
             assert!(was_watching || name != "aborted", "a transaction without WATCH was aborted\n{operation}");
+            assert!(was_watching || !has_failed_watch(operation), "a WATCH that was not sent has failed\n{operation}");
             add("watched", usize::from(was_watching && matches!(operation.outcome, Outcome::Replies(_))));
         }
     }

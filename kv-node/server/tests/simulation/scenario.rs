@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::NODES_COUNT;
 use crate::cells::CellCommand;
 use crate::clients::{self, Client};
 use crate::history::Operation;
@@ -15,19 +14,23 @@ use crate::network::within;
 use crate::requests::{Command, Form, Key, Outcome, Request};
 use crate::resp::Value;
 use crate::scene::{Disturbance, Phase, Route, Scene};
+use crate::shards::mover;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Plays a run, and returns its last read. If it `evicts`, the memory limit removes keys
+/// Plays a run, and returns its last reads. If it `evicts`, the memory limit removes keys
 /// with a TTL.
-pub(crate) async fn play(scene: Arc<Scene>, evicts: bool) -> Operation {
+pub(crate) async fn play(scene: Arc<Scene>, evicts: bool) -> Vec<Operation> {
     tokio::spawn(Arc::clone(&scene.proxy).run());
     set_up(&scene, evicts).await;
 
     scene.phase.send_replace(Phase::Faults);
     scene.plan(within(scene.settings.faults_for), Disturbance::Upgrade);
     let mut tasks: JoinSet<()> = (0..scene.settings.clients).map(|n| clients::run(Arc::clone(&scene), n)).collect();
-    if scene.settings.noise {
+    // The model has one memory limit and one set of users, and shards change theirs one by one.
+    if scene.layout.is_sharded() {
+        tasks.spawn(mover::run(Arc::clone(&scene)));
+    } else if scene.settings.noise {
         tasks.spawn(operate(Arc::clone(&scene)));
     }
     sleep(scene.settings.faults_for).await;
@@ -36,21 +39,38 @@ pub(crate) async fn play(scene: Arc<Scene>, evicts: bool) -> Operation {
     while tasks.len() > scene.waiting_count.load(Relaxed) as usize {
         let _ = timeout(RETRY_PAUSE, tasks.join_next()).await;
     }
-    let mut commands = Key::ALL.map(Command::Get).to_vec();
-    commands.extend([Command::ListQueue, Command::ListEntries, Command::CountPending]);
-    commands.extend([CellCommand::Get, CellCommand::GetTtl, CellCommand::GetFields].map(Command::Cell));
-    let last = insist(&scene, Request { form: Form::Transaction, commands }).await;
+    let last = read_all(&scene).await;
 
     scene.phase.send_replace(Phase::Read);
     tasks.join_all().await;
     count_evictions(&scene).await;
-    for node in 0..NODES_COUNT {
+    for node in 0..scene.layout.nodes_count() {
         await_departures(&scene, node).await;
     }
     last
 }
 
+/// Reads all keys, with one transaction for each slot.
+async fn read_all(scene: &Arc<Scene>) -> Vec<Operation> {
+    let mut commands = Key::ALL.map(Command::Get).to_vec();
+    commands.extend([Command::ListQueue, Command::ListEntries, Command::CountPending]);
+    commands.extend([CellCommand::Get, CellCommand::GetTtl, CellCommand::GetFields].map(Command::Cell));
+    let stays = |command: &mut Command| scene.layout.is_sharded() && command.key() == Some(Key::Guarded);
+    let staying: Vec<_> = commands.extract_if(.., stays).collect();
+
+    let mut reads = Vec::new();
+    for commands in [commands, staying].into_iter().filter(|commands| !commands.is_empty()) {
+        reads.push(insist(scene, Request { form: Form::Transaction, commands }).await);
+    }
+    reads
+}
+
 async fn set_up(scene: &Scene, evicts: bool) {
+    // Until then, a shard would keep a change of the users to itself.
+    if scene.layout.is_sharded() {
+        await_shards(scene).await;
+    }
+
     let mut lines = vec![
         "ACL SETUSER app on >secret +@all &* ~free:* ~guarded".to_owned(),
         "CONFIG SET maxmemory 64mb".to_owned(),
@@ -59,11 +79,21 @@ async fn set_up(scene: &Scene, evicts: bool) {
     ];
     lines.extend(Key::ALL.map(|key| format!("SETRANGE {} {} ,", key.name(), key.first_bytes() - 1)));
     for line in lines {
-        while !succeeds(scene, Route::any_node(), &line, |_| true).await {
+        while !succeeds(scene, scene.any_node(), &scene.layout.tagged(&line), |_| true).await {
             sleep(RETRY_PAUSE).await;
         }
     }
     await_proxy(scene).await;
+}
+
+/// Returns when each node knows a leader for every slot.
+pub(crate) async fn await_shards(scene: &Scene) {
+    let is_complete = |info: &Value| info.texts().concat().contains("cluster_slots_ok:16384");
+    for node in 0..scene.layout.nodes_count() {
+        while !succeeds(scene, Route::Node(node), "CLUSTER INFO", is_complete).await {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
 }
 
 /// Returns when the proxy has found a leader that serves.
@@ -95,7 +125,7 @@ async fn operate(scene: Arc<Scene>) {
 /// Sends a request of the operator to random nodes, until one has run it.
 async fn insist(scene: &Arc<Scene>, request: Request) -> Operation {
     loop {
-        let mut operator = Client::connect(scene, "operator", Route::any_node()).await;
+        let mut operator = Client::connect(scene, "operator", scene.any_node()).await;
         // Each change whose outcome is unknown doubles the orders to try, so it looks first.
         if operator.set("DBSIZE").await.is_ok()
             && let Ok(operation) = operator.exchange(vec![request.clone()]).await

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -15,13 +15,15 @@ use kv_repl::testing::sim::{Fault, Settings};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::NODES_COUNT;
 use crate::closings::Lapses;
 use crate::history::History;
+use crate::layout::{Layout, number_of, proxy_port_of};
 use crate::network::{Cable, Network, within};
 use crate::requests::Token;
 use crate::resp::Socket;
 use crate::run::Counts;
+use crate::shards::bus::Bus;
+use crate::shards::owners::Owners;
 use crate::system::now;
 
 /// The time in which a request is under way, if nothing disturbs it.
@@ -39,13 +41,16 @@ pub(crate) enum Phase {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
+    /// The main port of the proxy.
     Proxy,
+    /// The port of the proxy for a shard.
+    ShardPort(usize),
     Node(usize),
 }
 
 impl Route {
-    pub(crate) fn any_node() -> Route {
-        Route::Node(fastrand::usize(..NODES_COUNT))
+    pub(crate) fn is_proxied(self) -> bool {
+        !matches!(self, Route::Node(_))
     }
 }
 
@@ -58,6 +63,10 @@ pub(crate) enum Disturbance {
     CutNewestLink,
     /// The system does not run the executors for a moment.
     StallExecutors,
+    /// Cuts some connections between the shards.
+    CutBus,
+    PartitionShards,
+    /// At the leader of any one shard.
     AtLeader(Fault),
     AtNode(usize, Fault),
     Upgrade,
@@ -65,9 +74,12 @@ pub(crate) enum Disturbance {
 
 pub(crate) struct Scene {
     pub(crate) settings: Settings,
+    pub(crate) layout: Layout,
     /// Whether the nodes have so little room for outcomes that they soon drop some.
     pub(crate) keeps_few_outcomes: bool,
     pub(crate) network: Arc<Network>,
+    pub(crate) bus: Bus,
+    pub(crate) owners: watch::Sender<Owners>,
     pub(crate) history: Mutex<History>,
     pub(crate) proxy: Arc<Proxy>,
     pub(crate) phase: watch::Sender<Phase>,
@@ -79,28 +91,31 @@ pub(crate) struct Scene {
     /// The connections of the proxy to the nodes, the newest one last.
     pub(crate) links: Mutex<Vec<Cable>>,
     /// When each node has last been without a leader.
-    pub(crate) leaderless_at: Mutex<[Duration; NODES_COUNT]>,
+    pub(crate) leaderless_at: Mutex<Vec<Duration>>,
     /// When each node has last been in another role than that of the leader.
-    pub(crate) followed_at: Mutex<[Duration; NODES_COUNT]>,
-    pub(crate) lapses: Mutex<[Lapses; NODES_COUNT]>,
+    pub(crate) followed_at: Mutex<Vec<Duration>>,
+    pub(crate) lapses: Mutex<Vec<Lapses>>,
     pub(crate) executors_stalled_until: Mutex<Duration>,
     counts: Mutex<Counts>,
     last_token: AtomicU32,
 }
 
 impl Scene {
-    pub(crate) fn new(settings: &Settings, keeps_few_outcomes: bool) -> Arc<Scene> {
+    pub(crate) fn new(settings: &Settings, layout: Layout, keeps_few_outcomes: bool) -> Arc<Scene> {
         let options = Options {
-            addresses: (0..NODES_COUNT).map(|node| node.to_string()).collect(),
+            addresses: (0..layout.nodes_count()).map(|node| layout.client_address(node)).collect(),
             pause_max: Duration::from_secs(30),
             buffer_bytes_max: 512 << 20,
             clients_count_max: 10_000,
-            serves_shards: false,
+            serves_shards: layout.is_sharded(),
         };
-        Arc::new_cyclic(|scene| Scene {
+        let scene = Arc::new_cyclic(|scene| Scene {
             settings: settings.clone(),
+            layout,
             keeps_few_outcomes,
             network: Arc::default(),
+            bus: Bus::default(),
+            owners: watch::Sender::default(),
             history: Mutex::default(),
             proxy: Proxy::new(options, Links(scene.clone())),
             phase: watch::Sender::new(Phase::Setup),
@@ -108,13 +123,28 @@ impl Scene {
             relays_count: Arc::default(),
             planned: Mutex::default(),
             links: Mutex::default(),
-            leaderless_at: Mutex::default(),
-            followed_at: Mutex::default(),
-            lapses: Mutex::default(),
+            leaderless_at: vec![Duration::ZERO; layout.nodes_count()].into(),
+            followed_at: vec![Duration::ZERO; layout.nodes_count()].into(),
+            lapses: vec![Lapses::default(); layout.nodes_count()].into(),
             executors_stalled_until: Mutex::default(),
             counts: Mutex::default(),
             last_token: 0.into(),
-        })
+        });
+        if layout.is_sharded() {
+            scene
+                .proxy
+                .set_ports((0..layout.shards_count()).map(|shard| (number_of(shard), proxy_port_of(shard))).collect());
+        }
+        scene
+    }
+
+    pub(crate) fn any_node(&self) -> Route {
+        Route::Node(fastrand::usize(..self.layout.nodes_count()))
+    }
+
+    /// The port at which a client of the proxy begins.
+    pub(crate) fn any_proxy_port(&self) -> Route {
+        if self.layout.is_sharded() { Route::ShardPort(self.layout.any_shard()) } else { Route::Proxy }
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -144,8 +174,13 @@ impl Scene {
     pub(crate) fn connect(&self, route: Route, name: &str) -> Socket {
         let (near, far) = self.network.pair();
         match route {
-            Route::Proxy => {
-                let arrival = Arrival { address: name.to_owned(), ..Arrival::default() };
+            Route::Proxy | Route::ShardPort(_) => {
+                let arrival = Arrival {
+                    address: name.to_owned(),
+                    shard: if let Route::ShardPort(shard) = route { Some(number_of(shard)) } else { None },
+                    ports_host: self.layout.is_sharded().then_some(Ipv4Addr::LOCALHOST.into()),
+                    ..Arrival::default()
+                };
                 let relay = Arc::clone(&self.proxy).serve(Box::new(far), arrival);
                 let count = Arc::clone(&self.relays_count);
                 count.fetch_add(1, Relaxed);
@@ -193,7 +228,8 @@ impl Dialer for Links {
     fn dial<'a>(&'a self, address: &'a str, _: Option<SocketAddr>) -> BoxFuture<'a, io::Result<Connected>> {
         Box::pin(async {
             let scene = self.0.upgrade().expect("the scene owns the proxy");
-            let stream = scene.network.dial(address.parse().expect("the number of a node"))?;
+            let node = scene.layout.node_with_client_address(address).expect("the address of a node");
+            let stream = scene.network.dial(node)?;
             scene.links.lock().push(stream.cable());
             if fastrand::u8(..4) == 0 {
                 scene.plan(within(2 * REQUEST_TIME), Disturbance::CutNewestLink);

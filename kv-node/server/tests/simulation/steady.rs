@@ -6,8 +6,9 @@ use std::time::Duration;
 use kv_repl::testing::sim::Settings;
 
 use crate::NODES_COUNT;
+use crate::layout::Layout;
 use crate::run::{begin, on_own_thread};
-use crate::scenario::{await_proxy, succeeds};
+use crate::scenario::{await_proxy, await_shards, succeeds};
 use crate::scene::{Route, Scene};
 
 pub(crate) const SYNC: Duration = Duration::from_millis(2);
@@ -59,6 +60,22 @@ where
     play_with(2, settings, (NEAR, SYNC), clients)
 }
 
+/// Runs clients on two shards. With an odd seed, the clocks of the second one are ahead.
+pub(crate) fn play_on_shards<F>(seed: u64, clients: impl FnOnce(Arc<Scene>) -> F + Send + 'static) -> F::Output
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    on_own_thread(move || {
+        let (scene, mut world) = begin(seed, &Settings::default(), Layout::Sharded);
+        world.fix_times(NEAR, SYNC);
+        world.play(async move {
+            tokio::spawn(Arc::clone(&scene.proxy).run());
+            await_shards(&scene).await;
+            clients(scene).await
+        })
+    })
+}
+
 fn play_with<F>(
     seed: u64,
     settings: Settings,
@@ -69,7 +86,7 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     on_own_thread(move || {
-        let (scene, mut world) = begin(seed, &settings);
+        let (scene, mut world) = begin(seed, &settings, Layout::Unsharded);
         world.fix_times(delay, sync);
         world.play(async move {
             tokio::spawn(Arc::clone(&scene.proxy).run());

@@ -1,4 +1,4 @@
-//! Runs the cluster, the servers on its nodes, the proxy and the clients, one event at a time.
+//! Runs the clusters, the servers on their nodes, the proxy and the clients, one event at a time.
 //!
 //! Each process has a runtime of its own. So a kill drops all of its tasks at once, and a pause
 //! stops them while its timers expire.
@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use kv_repl::health::Obstacle;
+use kv_repl::status::ReplicaStatus;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{Cluster, Process, Random, Request, Settings, Workload};
 use kv_repl::unstable::{ReplicaConfigExt, ReplicaExt};
 use kv_repl::{NodeId, Replica, Role};
+use kv_server::unstable::NodeOptionsExt;
 use kv_server::unstable::simulated::SimulatedServer;
 use kv_server::{About, NodeOptions};
 use kv_store::{Outcome, Store};
@@ -22,26 +24,38 @@ use tokio::task::yield_now;
 use tracing::debug;
 
 use crate::NODES_COUNT;
+use crate::layout::{Layout, nodes_of};
 use crate::logged::LoggedCopies;
 use crate::network::within;
 use crate::requests::ECHO_BYTES;
 use crate::scene::{Disturbance, Phase, Scene};
+use crate::shards;
+use crate::shards::bus::BusPort;
+use crate::shards::owners::Owners;
 use crate::system::{self, now};
 
 /// The resolution of tokio's timers.
 const TICK: Duration = Duration::from_millis(1);
 /// A leader holds other writes back for 20 ms, so some stalls spoil a round.
 const STALL_TIME_MAX: Duration = Duration::from_millis(40);
+/// A longer partition makes a hand-over refuse its requests, and a shorter one only delays them.
+const PARTITION_TIMES_MAX: [Duration; 3] = [Duration::from_millis(300), Duration::from_secs(1), Duration::from_secs(8)];
+/// How far the clocks of the second shard are ahead, with every second seed.
+const CLOCKS_APART_MS: u64 = 600_000;
 
 /// A client has one pipeline under way, of at most five large requests. A buffer grows by doubling.
 const BUFFER_BYTES_MAX: usize = 2 * 5 * ECHO_BYTES;
 
 pub(crate) struct World {
-    pub(crate) cluster: Cluster<NoClients>,
+    /// One for each shard.
+    clusters: Vec<Cluster<NoClients>>,
     scene: Arc<Scene>,
     pub(crate) is_drop_in: bool,
     pub(crate) logged: LoggedCopies,
-    servers: BTreeMap<Process, Server>,
+    /// By shard and process.
+    servers: BTreeMap<(usize, Process), Server>,
+    /// The status of each shard's leader, until the next event of its cluster. It is slow to get.
+    leaders: BTreeMap<usize, Option<ReplicaStatus>>,
     /// Runs the proxy and the clients.
     outside: Runtime,
     phase: Phase,
@@ -53,25 +67,37 @@ struct Server {
     server: SimulatedServer,
     replica: Replica<Store>,
     id: NodeId,
+    /// Its place among the nodes of all shards.
+    node: usize,
     /// How many checkpoints of other nodes it had installed at the last look.
     installed_count: u64,
 }
 
 impl World {
-    pub(crate) fn cluster(seed: u64, settings: &Settings) -> Cluster<NoClients> {
+    pub(crate) fn clusters(seed: u64, settings: &Settings, layout: Layout) -> Vec<Cluster<NoClients>> {
         let mut settings = settings.clone();
         (settings.nodes, settings.clients, settings.noise) = (NODES_COUNT, 0, false);
-        Cluster::calm(NoClients, seed, &settings, settings.versions)
+        let cluster_of = |shard: usize| {
+            let mut cluster = Cluster::calm(NoClients, seed + ((shard as u64) << 32), &settings, settings.versions);
+            if layout.is_sharded() {
+                let first = nodes_of(shard).start;
+                cluster.set_addresses(|at| layout.client_address(first + at), |at| layout.peer_address(first + at));
+                cluster.set_clocks(shard as u64 * (seed % 2) * CLOCKS_APART_MS, true);
+            }
+            cluster
+        };
+        (0..layout.shards_count()).map(cluster_of).collect()
     }
 
     /// `is_drop_in` stands for the options of `--drop-in` that concern failures.
-    pub(crate) fn new(cluster: Cluster<NoClients>, scene: Arc<Scene>, is_drop_in: bool) -> World {
+    pub(crate) fn new(clusters: Vec<Cluster<NoClients>>, scene: Arc<Scene>, is_drop_in: bool) -> World {
         World {
-            cluster,
+            clusters,
             scene,
             is_drop_in,
             logged: LoggedCopies::default(),
             servers: BTreeMap::new(),
+            leaders: BTreeMap::new(),
             outside: runtime(),
             phase: Phase::Setup,
         }
@@ -79,7 +105,7 @@ impl World {
 
     /// Takes all chance out of the times of messages, syncs and threads.
     pub(crate) fn fix_times(&mut self, delay: Duration, sync: Duration) {
-        self.cluster.fix_times(delay, sync);
+        self.clusters.iter_mut().for_each(|cluster| cluster.fix_times(delay, sync));
         self.scene.network.is_instant.store(true, Relaxed);
     }
 
@@ -100,33 +126,66 @@ impl World {
         self.servers.values().map(|server| server.server.buffered_bytes()).sum()
     }
 
+    /// How far the time of any cluster may be ahead.
+    pub(crate) fn time_tolerance(&self) -> Duration {
+        self.clusters.iter().map(Cluster::time_tolerance).max().expect("there is a cluster")
+    }
+
+    /// Lets each cluster converge, and checks its last state.
+    pub(crate) fn finish(&mut self) {
+        for cluster in &mut self.clusters {
+            cluster.finish();
+        }
+        if self.scene.layout.is_sharded() {
+            self.scene.owners.borrow().check_keys(&self.clusters);
+        }
+    }
+
     /// Advances to the next event, and lets every program react.
     fn step(&mut self) {
         let tick = TICK * (now().as_millis() as u32 + 1);
         let planned = self.scene.planned.lock().keys().next().copied();
         let next = [planned, self.scene.network.next_at()].into_iter().flatten().fold(tick, Duration::min).max(now());
-        if self.cluster.next_at() <= next {
-            system::set_time(self.cluster.next_at());
-            self.cluster.step();
-        } else {
-            system::set_time(next);
-            self.cluster.idle_until(next);
+        let clusters = self.clusters.iter_mut().enumerate();
+        let (shard, first) = clusters.min_by_key(|(_, cluster)| cluster.next_at()).expect("there is a cluster");
+        let is_of_cluster = first.next_at() <= next;
+        system::set_time(first.next_at().min(next));
+        if is_of_cluster {
+            first.step();
+            self.leaders.remove(&shard);
+        }
+        self.clusters.iter_mut().for_each(|cluster| cluster.idle_until(now()));
+        if !is_of_cluster {
             self.scene.network.deliver();
             self.follow_phase();
             self.disturb();
         }
 
         self.follow_processes();
-        self.note_lapses();
-        for (process, server) in &mut self.servers {
-            if self.cluster.pause_left(*process) == Some(Duration::ZERO) {
-                let is_stalled = now() < *self.scene.executors_stalled_until.lock();
-                self.cluster.run_program(*process, || server.run(process.node(), &self.scene, is_stalled));
-                self.logged.follow(&server.replica);
-            }
+        // The event of one cluster has no effect on the servers of another.
+        for shard in if is_of_cluster { shard..shard + 1 } else { 0..self.clusters.len() } {
+            self.note_lapses(shard);
+            self.run_servers(shard);
         }
         run_until_idle(&self.outside);
         self.check_memory();
+    }
+
+    fn run_servers(&mut self, shard: usize) {
+        let cluster = &mut self.clusters[shard];
+        for (&(_, process), server) in self.servers.iter_mut().filter(|((of, _), _)| *of == shard) {
+            if cluster.pause_left(process) != Some(Duration::ZERO) {
+                continue;
+            }
+            let is_stalled = now() < *self.scene.executors_stalled_until.lock();
+            cluster.run_program(process, || server.run(&self.scene, is_stalled));
+
+            match self.scene.layout {
+                Layout::Unsharded => self.logged.follow(&server.replica),
+                // Each move puts the large value into a log, so its copies prove nothing here.
+                Layout::Sharded => Owners::follow(&self.scene.owners, shard, &server.replica),
+            }
+        }
     }
 
     /// A check at the end alone would miss each peak, and all that a restart has cleared.
@@ -147,9 +206,10 @@ impl World {
     fn follow_phase(&mut self) {
         if std::mem::replace(&mut self.phase, self.scene.phase()) != self.phase {
             debug!(phase = ?self.phase);
+            self.leaders.clear();
             match self.phase {
-                Phase::Faults => self.cluster.resume_faults(),
-                Phase::Calm => self.cluster.end_faults(),
+                Phase::Faults => self.clusters.iter_mut().for_each(Cluster::resume_faults),
+                Phase::Calm => self.clusters.iter_mut().for_each(Cluster::end_faults),
                 Phase::Setup | Phase::Read => {}
             }
         }
@@ -167,6 +227,7 @@ impl World {
         };
         let Some(disturbance) = due.filter(is_allowed).filter(|_| self.phase <= Phase::Faults) else { return };
         debug!(?disturbance);
+        self.leaders.clear();
 
         let mut links = self.scene.links.lock();
         links.retain(|link| link.is_connected());
@@ -174,44 +235,54 @@ impl World {
             Disturbance::CutLinks => links.iter().filter(|_| fastrand::bool()).for_each(|link| link.cut()),
             Disturbance::CutNewestLink => links.last().into_iter().for_each(|link| link.cut()),
             Disturbance::StallExecutors => self.scene.stall_executors(within(STALL_TIME_MAX)),
-            Disturbance::Upgrade => self.cluster.upgrade(),
+            Disturbance::CutBus => self.scene.bus.cut(),
+            Disturbance::PartitionShards => {
+                self.scene.bus.partition(within(fastrand::choice(PARTITION_TIMES_MAX).expect("there are times")));
+            }
+            Disturbance::Upgrade => self.clusters.iter_mut().for_each(Cluster::upgrade),
             Disturbance::AtLeader(fault) => {
-                let leader = self.cluster.processes().find(|process| self.cluster.is_leader(*process));
+                let cluster = &mut self.clusters[self.scene.layout.any_shard()];
+                let leader = cluster.processes().find(|process| cluster.is_leader(*process));
                 if let Some(leader) = leader {
-                    self.cluster.inject(leader, fault);
+                    cluster.inject(leader, fault);
                 }
             }
             Disturbance::AtNode(node, fault) => {
-                let process = self.cluster.processes().find(|process| process.node() == node);
-                self.cluster.inject(process.expect("the node runs"), fault);
+                let cluster = &mut self.clusters[node / NODES_COUNT];
+                let process = cluster.processes().find(|process| process.node() == node % NODES_COUNT);
+                cluster.inject(process.expect("the node runs"), fault);
             }
         }
     }
 
     /// Ends the servers of the processes that have ended, and starts those of new ones.
     fn follow_processes(&mut self) {
-        for (process, _) in self.servers.extract_if(.., |process, _| self.cluster.pause_left(*process).is_none()) {
-            self.scene.network.set_listening(process.node(), false);
+        let has_ended = |&(shard, process): &(usize, Process)| self.clusters[shard].pause_left(process).is_none();
+        for (_, server) in self.servers.extract_if(.., |process, _| has_ended(process)) {
+            self.scene.network.set_listening(server.node, false);
             self.scene.count("restarts");
         }
 
-        let new: Vec<Process> =
-            self.cluster.processes().filter(|process| !self.servers.contains_key(process)).collect();
-        for process in new {
-            let server = self.start(process);
-            self.servers.insert(process, server);
-            self.scene.lapses.lock()[process.node()].forgot_at = now();
-            self.scene.network.set_listening(process.node(), true);
+        let clusters = self.clusters.iter().enumerate();
+        let running = clusters.flat_map(|(shard, cluster)| cluster.processes().map(move |process| (shard, process)));
+        let new: Vec<_> = running.filter(|process| !self.servers.contains_key(process)).collect();
+        for (shard, process) in new {
+            let server = self.start(shard, process);
+            self.scene.lapses.lock()[server.node].forgot_at = now();
+            self.scene.network.set_listening(server.node, true);
+            self.servers.insert((shard, process), server);
         }
     }
 
-    fn note_lapses(&mut self) {
-        let leaders = self.servers.iter().filter(|(process, _)| self.cluster.is_leader(**process));
+    fn note_lapses(&mut self, shard: usize) {
+        let cluster = &self.clusters[shard];
+        let leaders = self.servers.iter().filter(|((of, process), _)| *of == shard && cluster.is_leader(*process));
         let leader = leaders.map(|(_, server)| &server.replica).max_by_key(|replica| replica.summary().term);
-        let status = leader.map(Replica::status);
+        let status = self.leaders.entry(shard).or_insert_with(|| leader.map(Replica::status));
 
-        for (node, lapses) in self.scene.lapses.lock().iter_mut().enumerate() {
-            let Some((_, server)) = self.servers.iter_mut().find(|(process, _)| process.node() == node) else {
+        for node in nodes_of(shard) {
+            let lapses = &mut self.scene.lapses.lock()[node];
+            let Some(server) = self.servers.values_mut().find(|server| server.node == node) else {
                 lapses.forgot_at = now();
                 continue;
             };
@@ -229,10 +300,13 @@ impl World {
     }
 
     /// Starts a server with the timeouts of `kv-node serve`.
-    fn start(&mut self, process: Process) -> Server {
+    fn start(&mut self, shard: usize, process: Process) -> Server {
+        let cluster = &mut self.clusters[shard];
+        let layout = self.scene.layout;
+        let node = nodes_of(shard).start + process.node();
         let runtime = runtime();
         let context = runtime.enter();
-        let replica = self.cluster.replica(process, |config| {
+        let replica = cluster.replica(process, |config| {
             config.write_timeout = Duration::from_secs(4);
             config.read_timeout = config.write_timeout;
             config.hopeless_timeout = Duration::from_millis(500);
@@ -241,19 +315,29 @@ impl World {
             }
         });
 
-        let address = process.node().to_string();
-        let about = About { client_address: address.clone(), peer_address: address, dir: replica.dir().into() };
+        let about = About {
+            client_address: layout.client_address(node),
+            peer_address: layout.peer_address(node),
+            dir: replica.dir().into(),
+        };
         let mut options = NodeOptions::default();
         options.parks_pops = self.is_drop_in;
         options.disconnects_when_unavailable = self.is_drop_in;
-        let server = self.cluster.run_program(process, || SimulatedServer::start(replica.clone(), about, options));
+        if layout.is_sharded() {
+            options.set_shard(Some(shards::options(shard)));
+        }
+        let server = cluster.run_program(process, || SimulatedServer::start(replica.clone(), about, options));
+        if layout.is_sharded() {
+            server.serve_shard(BusPort::listen(&self.scene, node));
+        }
         drop(context);
-        Server { runtime, server, id: replica.status().me.id, replica, installed_count: 0 }
+        Server { runtime, server, id: replica.status().me.id, node, replica, installed_count: 0 }
     }
 }
 
 impl Server {
-    fn run(&mut self, node: usize, scene: &Scene, is_executor_stalled: bool) {
+    fn run(&mut self, scene: &Scene, is_executor_stalled: bool) {
+        let node = self.node;
         let _context = self.runtime.enter();
         for (stream, opened_at) in scene.network.accept(node) {
             self.server.accept(Box::new(stream), opened_at);
