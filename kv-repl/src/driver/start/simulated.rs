@@ -206,10 +206,6 @@ impl<S: StateMachine> SimNode<S> {
         let applier = Applier::new(shared.clone(), reader.clone(), checkpoints.clone(), core.clone(), me, u64::MAX);
         let wires = Wires::default();
         let others = config.peers.iter().filter(|(id, _)| *id != config.id);
-        // Only a program that serves clients looks at the addresses in the status.
-        for (id, address) in others.clone().filter(|_| !config.client_address.is_empty()) {
-            shared.peers.lock().entry(*id).or_default().peer_address.clone_from(address);
-        }
         let links = others.map(|(id, address)| wires.dial(*id, vec![address.clone()])).collect();
         let log_tasks: Arc<Mutex<VecDeque<LogTask>>> = Arc::default();
         let queue = log_tasks.clone();
@@ -328,6 +324,13 @@ impl<S: StateMachine> SimNode<S> {
             },
             address: address_of(&self.config, member.id),
         })
+    }
+
+    /// Shows the address of each peer in its status, as a real node does from its start.
+    pub(crate) fn note_peer_addresses(&self) {
+        for (id, address) in self.config.peers.iter().filter(|(id, _)| *id != self.config.id) {
+            self.task.shared.peers.lock().entry(*id).or_default().peer_address.clone_from(address);
+        }
     }
 
     /// Takes the client address from the greeting of a peer that it has dialed.

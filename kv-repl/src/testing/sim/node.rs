@@ -218,6 +218,10 @@ impl<S: StateMachine> Machine<S> {
     }
 
     fn run(&mut self, node: Box<SimNode<S>>) {
+        // Only a program that serves clients looks at the addresses in the status.
+        if !self.client_address.is_empty() {
+            node.note_peer_addresses();
+        }
         self.life += 1;
         self.me = Some(node.me());
         self.compared = node.state().0;

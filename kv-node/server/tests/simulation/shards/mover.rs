@@ -24,6 +24,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(300);
 const STEP_TIME: Duration = Duration::from_millis(10);
 /// An undisturbed move takes less, so the client of a muted link can resume after it.
 const MUTE_TIME_MAX: Duration = Duration::from_millis(400);
+/// A leader deletes the copy of a delivered element within this time.
+const JUST_POPPED: Duration = Duration::from_millis(500);
 
 /// Moves the slot to the other shard again and again. Returns when the faults are over, and the
 /// shards have tidied up.
@@ -76,21 +78,27 @@ async fn await_end(scene: &Scene, source: usize) -> usize {
         if let Ok(owner) = timeout(PAUSE_MAX, wait_for(scene, Owners::at_rest)).await {
             return owner;
         }
-        if scene.phase() == Phase::Calm && waits_for_closed_client(scene, source).await {
+        if scene.phase() == Phase::Calm && waits_for_gone_client(scene, source).await {
             succeeds(scene, any_node_of(source), "KV.SHARD CANCEL", |_| true).await;
         }
     }
 }
 
-/// If the proxy closes a client during a blocking pop, the element returns to its queue only after
-/// 90 seconds, and a move waits for that. No run is so long.
-async fn waits_for_closed_client(scene: &Scene, source: usize) -> bool {
-    let is_lost_pop = |it: &Operation| it.outcome == Outcome::Unknown && it.request.commands == [Command::BlockingPop];
-    let has_lost_pop = |connection: &Connection| connection.is_proxied && connection.operations.iter().any(is_lost_pop);
-    let may_wait = scene.history.lock().connections.iter().any(has_lost_pop);
-
+/// If a client of the proxy never resumes, an element that it had just popped returns to its queue
+/// only after 90 seconds, and a move waits for that. No run is so long.
+async fn waits_for_gone_client(scene: &Scene, source: usize) -> bool {
+    let may_wait = scene.history.lock().connections.iter().any(has_ended_after_pop);
     let says_so = |status: &Value| status.texts().concat().contains("a blocking pop has not reached its client");
     may_wait && succeeds(scene, any_node_of(source), "KV.SHARD STATUS", says_so).await
+}
+
+fn has_ended_after_pop(connection: &Connection) -> bool {
+    let Some(last) = connection.operations.last().filter(|_| connection.is_proxied) else { return false };
+    let pops = connection.operations.iter().filter(|it| it.request.commands == [Command::BlockingPop]);
+    pops.filter(|pop| last.sent_at.saturating_sub(pop.done_by) <= JUST_POPPED).any(|pop| match &pop.outcome {
+        Outcome::Replies(replies) => replies[0] != Value::Nil,
+        outcome => *outcome == Outcome::Unknown,
+    })
 }
 
 fn any_node_of(shard: usize) -> Route {
