@@ -1,4 +1,4 @@
-//! The ports of the shards, and what an operator can get wrong with them. `session/proxied/tests`
+//! The ports of the shards, and what an operator can get wrong with them. `proxy/session/tests`
 //! in kv-server has the resumes, and the manual's tests have the setup.
 
 use std::fs;

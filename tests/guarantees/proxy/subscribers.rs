@@ -1,4 +1,4 @@
-//! Subscribers on shards. `session/proxied/tests` in kv-server has the cases that close them.
+//! Subscribers on shards. `proxy/session/tests` in kv-server has the cases that close them.
 
 use std::thread;
 use std::time::Duration;
