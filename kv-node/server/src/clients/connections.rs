@@ -16,8 +16,8 @@ use bytes::Bytes;
 use kv_repl::health::Obstacle;
 use kv_store::Index;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::oneshot;
 use tokio::sync::Notify;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::warn;
 

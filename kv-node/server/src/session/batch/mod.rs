@@ -111,9 +111,9 @@ pub(crate) struct Batch<'a> {
 /// The memory of the replies that the session has not taken yet.
 #[derive(Default)]
 struct ReplyMemory {
-    /// Those of steps, as far as they share nothing with the store.
+    /// The bytes of the replies to steps, as far as they share nothing with the store.
     copied_bytes: usize,
-    /// Those that were made on admission, since the batch last stopped to send them.
+    /// The bytes of the replies made on admission, since the batch last stopped to send them.
     immediate_bytes: usize,
     /// Reports the memory, if it is large and the batch cannot stop.
     share: Option<Share>,
