@@ -1,7 +1,7 @@
 //! Jobs: scripts, and other requests that compute their writes from the state.
 //!
 //! Here they are made, sent to the leader (`route`, `wire`), and queued for the thread of the
-//! [executor](crate::jobs::executor).
+//! [`executor`].
 
 pub(crate) mod executor;
 mod notice;
@@ -50,7 +50,7 @@ impl Job {
     }
 }
 
-/// Requests that the [executor](crate::jobs::executor) runs with no others in between.
+/// Requests that the [`executor`] runs with no others in between.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Work {
     /// The requests, or their replies.

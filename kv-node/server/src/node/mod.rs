@@ -203,8 +203,8 @@ impl Node {
         self.options.advertised_address.as_ref().unwrap_or(&self.about.client_address)
     }
 
-    /// Whether this is a node of a shard that has to [refuse](shards::growth) some requests that an
-    /// unsharded cluster takes.
+    /// Whether this is a node of a shard that has to [refuse](crate::shards::growth) some requests
+    /// that an unsharded cluster takes.
     pub(crate) fn is_divided(&self) -> bool {
         self.shards.as_ref().is_some_and(|shards| shards.needs_option() || self.access.rules.current().is_divided())
     }

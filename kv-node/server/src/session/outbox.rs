@@ -72,9 +72,9 @@ const SLICES_COUNT_MAX: usize = 64;
 /// A limit on the bytes of replies that wait until a client reads them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bound {
-    /// [`unread_bytes_max`](crate::node::NodeOptions::unread_bytes_max).
+    /// [`unread_bytes_max`](crate::NodeOptions::unread_bytes_max).
     Client,
-    /// [`unread_bytes_total_max`](crate::node::NodeOptions::unread_bytes_total_max).
+    /// [`unread_bytes_total_max`](crate::NodeOptions::unread_bytes_total_max).
     AllClients,
 }
 

@@ -1,6 +1,6 @@
 //! `FUNCTION`, `FCALL` and `FCALL_RO`.
 //!
-//! Libraries are [stored](stored) in the replicated state. The [executor](crate::jobs::executor)
+//! Libraries are [`stored`] in the replicated state. The [executor](crate::jobs::executor)
 //! loads them and calls their functions, as it runs scripts.
 
 mod payload;
