@@ -9,7 +9,8 @@
 //! - A value changes only when all reads of it have their place.
 //! - A request that can harm no other one by being early is placed without trying alternatives.
 //! - A request that may never have run is placed only where another one needs it, or a later
-//!   one of its connection. Of several with the same effect, one is tried.
+//!   one of its connection, or where it would have another effect after the next one. Of several
+//!   with the same effect, one is tried.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -144,7 +145,8 @@ impl<'a> Search<'a> {
         self.without_needless(position, moves, &blocked)
     }
 
-    /// Drops the moves that can wait, unless a blocked operation may need them.
+    /// Drops the moves that can wait, unless a blocked operation may need them, or this is the last
+    /// place at which they have their effect.
     fn without_needless(&self, position: &Position, moves: Vec<Move<'_>>, blocked: &[&Operation]) -> Vec<Position> {
         let State { cells, is_full, .. } = position.state;
         let lacks_victim = self.model.evicts && is_full && !cells.may_have_victim;
@@ -156,7 +158,8 @@ impl<'a> Search<'a> {
                 may_unblock(&step.operation, other, lacks_victim)
                     || self.mends_cells([cells, next.state.cells], other, &optional)
             };
-            if blocked.iter().any(helps) && states.insert(&next.state) {
+            let must_precede = |other: &Move<'_>| !other.step.is_optional && self.must_precede(cells, step, other.step);
+            if (blocked.iter().any(helps) || moves.iter().any(must_precede)) && states.insert(&next.state) {
                 needed.push((*connection, *skipped));
             }
         }
@@ -175,6 +178,15 @@ impl<'a> Search<'a> {
         before != after
             && !fits(before)
             && (fits(after) || optional.iter().any(|step| fits_behind(after, step) && !fits_behind(before, step)))
+    }
+
+    /// Whether two steps leave cells that only this order gives, such as a `DEL` of the hash before
+    /// an `HSET`. Only a later read can tell.
+    fn must_precede(&self, cells: Cells, optional: &Step, other: &Step) -> bool {
+        let after = |cells: Option<Cells>, step: &Step| cells?.after(&step.operation, self.model.tolerance);
+        let early = after(after(Some(cells), optional), other);
+        let without = after(Some(cells), other);
+        early.is_some() && early != without && early != after(without, optional)
     }
 
     /// Leaves out some steps of a connection, and places the one behind them.
@@ -296,4 +308,36 @@ fn steps_of(model: &Model<'_>, connection: &Connection) -> Vec<Step> {
     }
     steps.reverse();
     steps
+}
+
+#[test]
+fn an_unanswered_removal_can_lie_between_two_writes() {
+    use crate::cells::Tolerance;
+    use crate::facts::Facts;
+    use crate::history::History;
+    use crate::requests::Request;
+
+    let operation = |second, command, reply: Option<Value>| Operation {
+        request: Request::plain(Command::Cell(command)),
+        sent_at: Duration::from_secs(second),
+        done_by: if reply.is_some() { Duration::from_secs(second) } else { Duration::MAX },
+        outcome: reply.map_or(Outcome::Unknown, |reply| Outcome::Replies(vec![reply])),
+        is_at_leader: false,
+    };
+    let has_order = |removed_at| {
+        let fields = Value::List(vec![Value::Nil, Value::Text("8".to_owned())]);
+        let answered = vec![
+            operation(1, CellCommand::SetField(0, 7), Some(Value::Number(1))),
+            operation(3, CellCommand::SetField(1, 8), Some(Value::Number(1))),
+            operation(5, CellCommand::GetFields, Some(fields)),
+        ];
+        let connections = [answered, vec![operation(removed_at, CellCommand::DeleteHash, None)]]
+            .map(|operations| Connection { operations, ..Connection::default() });
+        let history = History { connections: connections.into(), ..History::default() };
+        let facts = Facts::of(&history, &[]);
+        let tolerance = Tolerance { early: Duration::ZERO, late: Duration::ZERO };
+        search(&Model { history: &history, facts: &facts, parks_pops: false, evicts: false, tolerance }).is_ok()
+    };
+    assert!(has_order(2));
+    assert!(!has_order(4), "it would have removed both fields");
 }
