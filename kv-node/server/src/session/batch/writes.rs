@@ -48,8 +48,7 @@ impl Batch<'_> {
         let written = client.node.replication.write(ops, owners, client.rules.version).await;
         invariant(written.len() == ops_count, "a write would get no reply, or that of another");
 
-        let last_entry = written.last().and_then(|last| last.as_ref().ok()).map(|(_, entry)| *entry);
-        self.written.entry = last_entry.filter(|_| own.is_some() || end < self.records.len());
+        self.written.entry = written.last().and_then(|last| last.as_ref().ok()).map(|(_, entry)| *entry);
         if let Some((mut own, tracking)) = own.zip(client.tracking.as_mut()) {
             own.entries = entries_of(&written).collect();
             tracking.end_writes(own);
