@@ -53,7 +53,7 @@ impl LoggedCopies {
 
     /// Gives each copy a read of its own that may be logged. Returns the number of copies.
     pub(crate) fn check(&self, history: &History) -> usize {
-        let mut lengths: Vec<_> = history.connections.iter().flat_map(loggable_reads).collect();
+        let mut lengths: Vec<_> = history.connections.iter().flat_map(|one| loggable_reads(history, one)).collect();
         for (length, entries) in &self.by_length {
             for _ in entries {
                 let find = |wanted| lengths.iter().position(|length| *length == wanted);
@@ -69,7 +69,7 @@ impl LoggedCopies {
 
 /// The length that each read of the large value has shown, if its reply may be in the log. `None`
 /// if that reply was lost.
-fn loggable_reads(connection: &Connection) -> Vec<Option<usize>> {
+fn loggable_reads(history: &History, connection: &Connection) -> Vec<Option<usize>> {
     let mut lengths = Vec::new();
     let mut watches_absent_key = false;
     for operation in &connection.operations {
@@ -77,7 +77,7 @@ fn loggable_reads(connection: &Connection) -> Vec<Option<usize>> {
             Form::Plain | Form::ReadOnlyScript => false,
             Form::Script => true,
             Form::Transaction => {
-                let is_job = std::mem::take(&mut watches_absent_key) || is_job_of_proxy(connection, operation);
+                let is_job = std::mem::take(&mut watches_absent_key) || is_job_of_proxy(history, connection, operation);
                 is_job && !operation.request.only_reads()
             }
         };
@@ -98,10 +98,28 @@ fn loggable_reads(connection: &Connection) -> Vec<Option<usize>> {
 }
 
 /// Whether a transaction comes through the proxy, and has several `PUBLISH` or a refused command.
-fn is_job_of_proxy(connection: &Connection, operation: &Operation) -> bool {
+/// The permission for that may be back by the time that the job runs.
+fn is_job_of_proxy(history: &History, connection: &Connection, operation: &Operation) -> bool {
     let messages = operation.steps().filter(|(command, _)| matches!(command, Command::Publish(_)));
     let may_be_refused = |(command, reply): (Command, Option<&Value>)| {
-        command.key() == Some(Key::Guarded) && matches!(reply, None | Some(Value::Error(_)))
+        command.key() == Some(Key::Guarded)
+            && (matches!(reply, None | Some(Value::Error(_))) || may_meet_denial(history, operation))
     };
     connection.is_proxied && (messages.count() > 1 || operation.steps().any(may_be_refused))
+}
+
+/// Whether the permission for the guarded key may have been absent during an operation.
+fn may_meet_denial(history: &History, operation: &Operation) -> bool {
+    let changes = |is_denied| {
+        let all = history.connections.iter().flat_map(|connection| &connection.operations);
+        all.filter(move |change| change.request.commands[0] == Command::SetDenied(is_denied))
+    };
+    let has_ended = |denial: &Operation| {
+        changes(false).any(|grant| {
+            matches!(grant.outcome, Outcome::Replies(_))
+                && denial.done_by <= grant.sent_at
+                && grant.done_by <= operation.sent_at
+        })
+    };
+    changes(true).any(|denial| denial.sent_at <= operation.done_by && !has_ended(denial))
 }
