@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use kv_store::journal::{Event, Events, EventsPosition};
 
+use super::history::visits;
 use crate::types::Index;
 
 /// Most bytes of a block, unless one entry has more.
@@ -17,6 +18,8 @@ pub(super) struct Recent {
     /// The sizes of all blocks but the newest one.
     bytes: usize,
     large_bytes: usize,
+    /// So many of the oldest blocks have forgotten their large values.
+    forgotten_count: usize,
     bytes_max: usize,
 }
 
@@ -45,7 +48,7 @@ impl Block {
 
 impl Recent {
     pub(super) fn new(bytes_max: usize) -> Recent {
-        Recent { blocks: VecDeque::new(), bytes: 0, large_bytes: 0, bytes_max }
+        Recent { blocks: VecDeque::new(), bytes: 0, large_bytes: 0, forgotten_count: 0, bytes_max }
     }
 
     pub(super) fn clear(&mut self) {
@@ -61,7 +64,9 @@ impl Recent {
         let mut dropped = None;
         if !self.blocks.back().is_some_and(has_room) {
             dropped = self.close_block(block_bytes);
-            self.blocks.push_back(Block { events: Events::with_capacity(block_bytes), entries: Vec::new() });
+            // A block that its first large values fill gets no more events.
+            let capacity = if events.large_bytes() > block_bytes { events.bytes() } else { block_bytes };
+            self.blocks.push_back(Block { events: Events::with_capacity(capacity), entries: Vec::new() });
         }
         let open = self.blocks.back_mut().expect("a block is open");
         open.events.append(events);
@@ -81,14 +86,16 @@ impl Recent {
         {
             self.bytes -= oldest.bytes();
             self.large_bytes -= oldest.events.large_bytes();
+            self.forgotten_count = self.forgotten_count.saturating_sub(1);
             dropped = Some(oldest.last());
         }
-        let mut oldest_first = self.blocks.iter_mut();
         while self.large_bytes > self.bytes_max
-            && let Some(block) = oldest_first.next()
+            && let Some(block) = self.blocks.get_mut(self.forgotten_count)
         {
+            visits::note();
             self.large_bytes -= block.events.large_bytes();
             block.events.forget_large_values();
+            self.forgotten_count += 1;
         }
         dropped
     }
@@ -106,5 +113,27 @@ impl Recent {
                 (index, stamp_ms, block.events.between(start, end))
             })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::{Op, Store};
+
+    use super::*;
+
+    #[test]
+    fn a_large_value_costs_the_same_however_many_blocks_there_are() {
+        let mut store = Store::new([7; 32]);
+        store.record_events(1 << 20, Default::default());
+        store.apply(Index::new(1), 0, &Op::Append { key: b"k", value: &[0; 20_000] }.encode().unwrap());
+        let events = store.events_mut().unwrap();
+
+        let mut recent = Recent::new(64 << 10);
+        for index in (1..1000).map(Index::new) {
+            assert!(visits::during(|| recent.add(index, 0, &mut events.clone())) <= 1, "entry {index}");
+            assert!(recent.large_bytes <= recent.bytes_max);
+        }
+        assert!(recent.blocks.len() > 100);
     }
 }

@@ -60,17 +60,23 @@ pub(super) struct Subscribers {
 #[derive(Default)]
 struct InSpace {
     /// The subscribers, by key or prefix.
-    ids: HashMap<Bytes, HashSet<SubscriberId>>,
+    ids: HashMap<Bytes, Group>,
     /// How many prefixes have each length.
     prefix_lengths: BTreeMap<usize, usize>,
 }
 
-impl InSpace {
-    /// The subscribers whose key or prefix is a beginning of `key`.
-    fn candidates(&self, key: &[u8]) -> impl Iterator<Item = &SubscriberId> {
-        let lengths = self.prefix_lengths.range(..key.len()).map(|(length, _)| *length).chain([key.len()]);
-        lengths.filter_map(|length| self.ids.get(&key[..length])).flatten().inspect(|_| visits::note())
-    }
+/// The subscribers of one key or prefix.
+#[derive(Default)]
+struct Group {
+    ids: HashSet<SubscriberId>,
+    /// Whether each of them has something to read already, so that a further event need not visit
+    /// them. A `WATCH` never reads.
+    is_told: bool,
+}
+
+/// The beginnings of `key` that may have subscribers.
+fn beginnings<'a>(prefix_lengths: &'a BTreeMap<usize, usize>, key: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+    prefix_lengths.range(..key.len()).map(|(length, _)| &key[..*length]).chain([key])
 }
 
 impl Subscribers {
@@ -79,7 +85,12 @@ impl Subscribers {
     }
 
     pub(super) fn get(&mut self, id: SubscriberId) -> &mut Subscriber {
-        self.all.get_mut(&id).expect("a subscriber is removed only by its owner")
+        let subscriber = self.all.get_mut(&id).expect("a subscriber is removed only by its owner");
+        // The caller may mark its entries as read.
+        let Selection { space, key, .. } = &subscriber.selection;
+        self.by_space.get_mut(space).and_then(|in_space| in_space.ids.get_mut(key)).expect("it was added").is_told =
+            false;
+        subscriber
     }
 
     fn iter_mut(&mut self) -> impl Iterator<Item = &mut Subscriber> {
@@ -89,7 +100,9 @@ impl Subscribers {
     /// Whether a subscriber reads the values of this key.
     pub(super) fn want_values_of(&self, space: Space, key: &[u8]) -> bool {
         let Some(in_space) = self.by_space.get(&space) else { return false };
-        in_space.candidates(key).map(|id| &self.all[id]).any(|one| one.wants_values && one.selection.has(space, key))
+        let groups = beginnings(&in_space.prefix_lengths, key).filter_map(|beginning| in_space.ids.get(beginning));
+        let mut candidates = groups.flat_map(|group| &group.ids).inspect(|_| visits::note()).map(|id| &self.all[id]);
+        candidates.any(|one| one.wants_values && one.selection.has(space, key))
     }
 
     pub(super) fn add(&mut self, subscriber: Subscriber) -> SubscriberId {
@@ -97,7 +110,9 @@ impl Subscribers {
         let id = SubscriberId(self.added_count);
         let Selection { space, key, is_prefix } = &subscriber.selection;
         let in_space = self.by_space.entry(*space).or_default();
-        in_space.ids.entry(key.clone()).or_default().insert(id);
+        let group = in_space.ids.entry(key.clone()).or_default();
+        group.ids.insert(id);
+        group.is_told = false;
         if *is_prefix {
             *in_space.prefix_lengths.entry(key.len()).or_default() += 1;
         }
@@ -109,7 +124,7 @@ impl Subscribers {
         let subscriber = self.all.remove(&id).expect("it is removed once");
         let Selection { space, key, is_prefix } = &subscriber.selection;
         let InSpace { ids, prefix_lengths } = self.by_space.get_mut(space).expect("it was added");
-        let same = ids.get_mut(key).expect("it was added");
+        let same = &mut ids.get_mut(key).expect("it was added").ids;
         same.remove(&id);
         if same.is_empty() {
             ids.remove(key);
@@ -134,11 +149,16 @@ impl Subscribers {
     pub(super) fn tell(&mut self, index: Index, event: &Event<'_>) {
         match *event {
             Event::Changed { space, key, new, .. } => {
-                let Some(in_space) = self.by_space.get(&space) else { return };
-                for id in in_space.candidates(key) {
-                    let subscriber = self.all.get_mut(id).expect("both maps have the same subscribers");
-                    if subscriber.selection.has(space, key) && (subscriber.wants_removals || !new.is_absent()) {
-                        subscriber.tell(index);
+                let Some(InSpace { ids, prefix_lengths }) = self.by_space.get_mut(&space) else { return };
+                for beginning in beginnings(prefix_lengths, key) {
+                    let Some(group) = ids.get_mut(beginning).filter(|group| !group.is_told) else { continue };
+                    group.is_told = true;
+                    for id in group.ids.iter().inspect(|_| visits::note()) {
+                        let subscriber = self.all.get_mut(id).expect("both maps have the same subscribers");
+                        if subscriber.selection.has(space, key) && (subscriber.wants_removals || !new.is_absent()) {
+                            subscriber.tell(index);
+                        }
+                        group.is_told &= subscriber.unread_from.is_some();
                     }
                 }
             }
@@ -151,5 +171,38 @@ impl Subscribers {
             }
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::{Op, Store};
+
+    use super::*;
+
+    #[test]
+    fn a_write_visits_no_subscriber_again_until_one_has_read() {
+        let mut store = Store::new([7; 32]);
+        store.record_events(1 << 20, Default::default());
+        store.apply(Index::new(1), 0, &Op::Append { key: b"k", value: b"v" }.encode().unwrap());
+        let event = store.events_mut().unwrap().iter().next().unwrap();
+
+        let subscriber = || Subscriber {
+            selection: Selection { space: Space::ZERO, key: "k".into(), is_prefix: false },
+            wants_values: false,
+            wants_removals: false,
+            unread_from: None,
+            news: Arc::default(),
+        };
+        let mut all = Subscribers::default();
+        let [first, _] = [(); 2].map(|()| all.add(subscriber()));
+        let tell = |all: &mut Subscribers, index| visits::during(|| all.tell(Index::new(index), &event));
+        assert_eq!([tell(&mut all, 1), tell(&mut all, 2)], [2, 0]);
+
+        all.get(first).unread_from = None;
+        assert_eq!([tell(&mut all, 3), tell(&mut all, 4)], [2, 0]);
+        let third = all.add(subscriber());
+        assert_eq!(tell(&mut all, 5), 3);
+        assert_eq!([first, third].map(|id| all.get(id).unread_from), [3, 5].map(|index| Some(Index::new(index))));
     }
 }

@@ -1,4 +1,5 @@
-//! Counts the listeners that this thread visits, for tests that limit the cost of an entry.
+//! Counts the listeners and blocks that this thread visits, for tests that limit the cost of an
+//! entry.
 
 #[cfg(test)]
 thread_local! {
@@ -13,7 +14,7 @@ pub(in crate::store) fn note() {
 
 /// The number of visits during `work`.
 #[cfg(test)]
-pub(super) fn during<T>(work: impl FnOnce() -> T) -> u64 {
+pub(in crate::store) fn during<T>(work: impl FnOnce() -> T) -> u64 {
     let before = COUNT.get();
     work();
     COUNT.get() - before
