@@ -68,6 +68,10 @@ impl Sink for Vec<u8> {
     fn put(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }
+
+    fn u8(&mut self, byte: u8) {
+        self.push(byte);
+    }
 }
 
 /// Counts bytes without storing them.
@@ -124,6 +128,19 @@ impl<'a> Reader<'a> {
             self.0 = rest;
             return Some(u64::from(*byte));
         }
+        self.long_varint()
+    }
+
+    fn long_varint(&mut self) -> Option<u64> {
+        // Nine groups cannot overflow, so they need no checks and no wider type.
+        let mut number = 0;
+        for (at, byte) in self.0.iter().take(9).enumerate() {
+            number |= u64::from(byte & 0x7F) << (7 * at);
+            if *byte < 0x80 {
+                self.0 = &self.0[at + 1..];
+                return (*byte != 0).then_some(number);
+            }
+        }
         self.varint128()?.try_into().ok()
     }
 
@@ -131,6 +148,7 @@ impl<'a> Reader<'a> {
         self.varint()?.try_into().ok()
     }
 
+    #[inline]
     pub(crate) fn signed(&mut self) -> Option<i64> {
         let folded = self.varint()?;
         Some((folded >> 1).cast_signed() ^ -(folded & 1).cast_signed())

@@ -53,7 +53,9 @@ impl<'a> Elements<'a> {
     /// The value of a field or member of a set, or the bytes of a member's score.
     pub(crate) fn find(self, name: &[u8]) -> Option<&'a [u8]> {
         match self {
-            Elements::Packed(bytes) => named_entries(bytes).find(|entry| entry.0 == name).map(|(_, value)| value),
+            Elements::Packed(bytes) => {
+                named_entries(bytes).find(|entry| packed::is_same(entry.0, name)).map(|(_, value)| value)
+            }
             Elements::Large(collection) => collection.find(name),
         }
     }

@@ -136,12 +136,19 @@ pub(crate) struct Span {
     count: u64,
 }
 
+/// Whether two names are equal. Those of one collection often begin alike, so the last byte saves
+/// most calls of `memcmp`.
+#[inline]
+pub(crate) fn is_same(name: &[u8], other: &[u8]) -> bool {
+    name.last() == other.last() && name == other
+}
+
 /// The element with this key.
 pub(crate) fn find(packed: &[u8], key: &[u8]) -> Option<Span> {
     let mut rest = &packed[header_bytes(packed)..];
     loop {
         let start = packed.len() - rest.len();
-        if take_entry(&mut rest)?.0 == key {
+        if is_same(take_entry(&mut rest)?.0, key) {
             return Some(Span { bytes: start..packed.len() - rest.len(), count: 1 });
         }
     }

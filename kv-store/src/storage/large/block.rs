@@ -48,6 +48,26 @@ pub(super) struct Cursor<'a> {
     previous: Number,
 }
 
+/// The numbers before a value, without an allocation.
+#[derive(Default)]
+struct Head {
+    bytes: [u8; HEAD_BYTES_MAX],
+    length: usize,
+}
+
+impl Head {
+    fn as_slice(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+}
+
+impl Sink for Head {
+    fn put(&mut self, bytes: &[u8]) {
+        self.bytes[self.length..][..bytes.len()].copy_from_slice(bytes);
+        self.length += bytes.len();
+    }
+}
+
 impl Block {
     pub(super) fn of(kind: Kind, number: Number, value: ElementValue<'_>) -> Block {
         let mut names = Vec::new();
@@ -148,8 +168,8 @@ impl Block {
         new: Option<(Number, ElementValue<'_>)>,
         next: Option<(Number, u64)>,
     ) {
-        let mut head = Vec::new();
-        let mut next_head = Vec::new();
+        let mut head = Head::default();
+        let mut next_head = Head::default();
         let mut buffer = Vec::new();
         let mut bytes = &b""[..];
         if let Some((number, value)) = new {
@@ -166,7 +186,7 @@ impl Block {
         if let Some((number, head)) = next {
             self.write_head(&mut next_head, previous, number, head & !IS_USUAL);
         }
-        splice(&mut self.bytes, place, &[&head, bytes, &next_head]);
+        splice(&mut self.bytes, place, &[head.as_slice(), bytes, next_head.as_slice()]);
     }
 
     fn has_names_of(&self, value: ElementValue<'_>) -> bool {
@@ -174,7 +194,7 @@ impl Block {
         !names.is_empty() && value.raw_fields().try_fold(names, |left, (name, _)| left.strip_prefix(name)) == Some(b"")
     }
 
-    fn write_head(&self, out: &mut Vec<u8>, previous: Number, number: Number, head: u64) {
+    fn write_head(&self, out: &mut Head, previous: Number, number: Number, head: u64) {
         if number == usual_after(self.kind, previous) {
             return out.varint(head | IS_USUAL);
         }
@@ -211,7 +231,7 @@ pub(crate) fn splice(bytes: &mut Vec<u8>, place: Range<usize>, parts: &[&[u8]]) 
 
 impl Cursor<'_> {
     /// Reads the number and the head of the next element.
-    #[inline]
+    #[inline(always)]
     fn head(&mut self) -> Option<(Number, u64)> {
         let head = self.reader.varint()?;
         self.previous = match head & IS_USUAL {
@@ -225,7 +245,7 @@ impl Cursor<'_> {
 impl<'a> Iterator for Cursor<'a> {
     type Item = (Number, ElementValue<'a>);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         let (number, head) = self.head()?;
         let names = if head & HAS_NAMES == 0 { b"" } else { self.names };

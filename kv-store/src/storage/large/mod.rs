@@ -29,6 +29,7 @@ use crate::base::kind::Kind;
 use crate::base::score::Score;
 use crate::storage::corruption::Corruption;
 use crate::storage::digest::{RangeDigest, Secret, Sum};
+use crate::storage::packed::is_same;
 use crate::storage::tree::{self, Tree};
 use crate::storage::value::StoredValueRef;
 
@@ -118,7 +119,7 @@ impl<'a> LargeRef<'a> {
     /// The value of a field or member of a set, or the bytes of a member's score.
     pub(crate) fn find(self, name: &[u8]) -> Option<&'a [u8]> {
         match self {
-            LargeRef::Flat(flat) => flat.named().find(|named| named.0 == name).map(|(_, value)| value),
+            LargeRef::Flat(flat) => flat.named().find(|named| is_same(named.0, name)).map(|(_, value)| value),
             LargeRef::Trees(trees) => Some(trees.by_name()?.get(&name_key(name))?.value),
         }
     }
@@ -160,7 +161,16 @@ impl<'a> LargeRef<'a> {
         }
     }
 
-    /// The same for some ranks, which must exist.
+    /// Only its number. That of the last one, which each push needs, takes no search.
+    pub(crate) fn number_at(self, rank: u64) -> Option<Number> {
+        match self {
+            _ if rank >= self.len() => None,
+            LargeRef::Trees(trees) if rank + 1 == trees.numbered_count() => Some(trees.numbered()?.last()),
+            _ => self.nth_numbered(rank).map(|(number, _)| number),
+        }
+    }
+
+    /// The list elements or stream entries of some ranks, which must exist.
     pub(crate) fn numbered(self, ranks: Range<u64>) -> Run<sequence::Walk<'a>> {
         match self {
             _ if ranks.is_empty() => Run::of([]),

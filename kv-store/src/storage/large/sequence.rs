@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use triomphe::Arc;
 
-use super::block::Block;
+use super::block::{Block, Cursor};
 use super::element::{self, ElementValue, Number};
 use super::garbage::free_elsewhere;
 use super::trees::FREED_ELSEWHERE_MIN;
@@ -103,6 +103,11 @@ impl Sequence {
         block.elements().nth(rank as usize)
     }
 
+    /// The number of the last element, in O(1).
+    pub(super) fn last(&self) -> Number {
+        self.0.last
+    }
+
     /// The number of elements before `number`, and whether it is present.
     pub(super) fn find(&self, number: Number) -> (u64, bool) {
         if number > self.0.last {
@@ -127,7 +132,7 @@ impl Sequence {
 
     /// The elements of these ranks, which must exist.
     pub(super) fn walk(&self, ranks: Range<u64>) -> Walk<'_> {
-        Walk { sequence: self, ranks, front: Vec::new(), back: Vec::new() }
+        Walk { sequence: self, ranks, front: None, back: Vec::new() }
     }
 
     /// The block that has this rank, and the rank within it.
@@ -385,51 +390,43 @@ fn merge_around(children: &mut Vec<Subtree>, changed: Range<usize>) {
     }
 }
 
-/// Consecutive elements, from both ends. It decodes a block at a time.
+/// Consecutive elements, from both ends. A block can only be read forwards, so the back end decodes
+/// one at a time.
 pub(crate) struct Walk<'a> {
     sequence: &'a Sequence,
-    /// The ranks that are in neither buffer.
+    /// The ranks that neither end has returned.
     ranks: Range<u64>,
-    /// The next element at each end is the last one.
-    front: Vec<(Number, ElementValue<'a>)>,
+    /// The rest of a block, from the first of these ranks on.
+    front: Option<Cursor<'a>>,
+    /// The beginning of a block, up to the last of these ranks.
     back: Vec<(Number, ElementValue<'a>)>,
 }
 
 impl<'a> Iterator for Walk<'a> {
     type Item = (Number, ElementValue<'a>);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        if self.front.is_empty() {
-            if self.ranks.is_empty() {
-                self.front = std::mem::take(&mut self.back);
-            } else {
-                let (block, skipped) = self.sequence.block_at(self.ranks.start)?;
-                let count = (block.len() - skipped).min(self.ranks.end - self.ranks.start);
-                self.front.reserve(count as usize);
-                self.front.extend(block.elements().skip(skipped as usize).take(count as usize));
-                self.ranks.start += count;
-            }
-            self.front.reverse();
-        }
-        self.front.pop()
+        let rank = self.ranks.next()?;
+        self.front.as_mut().and_then(Cursor::next).or_else(|| {
+            let (block, skipped) = self.sequence.block_at(rank)?;
+            self.front.insert(block.elements()).nth(skipped as usize)
+        })
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let left = (self.ranks.end - self.ranks.start) as usize + self.front.len() + self.back.len();
-        (left, Some(left))
+        self.ranks.size_hint()
     }
 }
 
 impl DoubleEndedIterator for Walk<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        if self.back.is_empty() && self.ranks.is_empty() {
-            self.back.extend(self.front.drain(..).rev());
-        } else if self.back.is_empty() {
-            let (block, last) = self.sequence.block_at(self.ranks.end - 1)?;
-            let count = (last + 1).min(self.ranks.end - self.ranks.start);
+        let rank = self.ranks.next_back()?;
+        if self.back.is_empty() {
+            let (block, last) = self.sequence.block_at(rank)?;
+            let count = last.min(rank - self.ranks.start) + 1;
             self.back.reserve(count as usize);
             self.back.extend(block.elements().skip((last + 1 - count) as usize).take(count as usize));
-            self.ranks.end -= count;
         }
         self.back.pop()
     }

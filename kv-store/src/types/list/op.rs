@@ -179,7 +179,7 @@ impl<'a> ListOp<'a> {
             }
             ListOp::Pop { end, count, ref others } => entry.pop(Kind::List, key, others, end, count),
             ListOp::Move { from, target, to } => {
-                let Some((_, value)) = ListRef::of(entry.live(key))?.ranked_from(from).next() else {
+                let Some(value) = ListRef::of(entry.live(key))?.get(if from == End::Front { 0 } else { -1 }) else {
                     return Ok(Outcome::NotDone);
                 };
                 let value = Bytes::copy_from_slice(value);
