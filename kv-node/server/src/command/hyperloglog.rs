@@ -2,8 +2,11 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
+use kv_store::StoredValueRef;
 use kv_store::limits::KEY_BYTES_MAX;
-use kv_store::values::hyperloglog::{HyperLogLogOp, estimate_cardinality};
+use kv_store::values::hyperloglog::{HyperLogLogError, HyperLogLogOp, estimate_cardinality};
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::collection::KEY;
 use crate::command::spec::flags::{READ, WRITE, WRITE_FAST};
@@ -16,6 +19,9 @@ use crate::replication::errors::reply_to_write;
 
 /// Counting one HyperLogLog takes about as long as reading so many keys.
 const COUNT_COST: usize = 32;
+
+/// Values that were counted lately, with their counts. A dense one has 12 KiB.
+static RECENT: [Mutex<Option<(Bytes, i64)>>; 128] = [const { Mutex::new(None) }; _];
 
 const HYPERLOGLOG: Command = Command {
     arity: -2,
@@ -66,10 +72,28 @@ fn count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     Ok(Action::Read(Read::typed(keys.len() * COUNT_COST, move |view| {
         let mut values = Vec::with_capacity(keys.len());
         for key in &keys {
-            values.extend(view.string(key)?.map(|stored| stored.value));
+            values.extend(view.string(key)?);
         }
-        Ok(estimate_cardinality(&values).map_or_else(|error| reply_to_write(error.into()), Frame::Integer))
+        let count = match (&keys[..], &values[..]) {
+            ([key], [stored]) => recall_or_count(key, *stored),
+            _ => estimate_cardinality(&values.iter().map(|stored| stored.value).collect::<Vec<_>>()),
+        };
+        Ok(count.map_or_else(|error| reply_to_write(error.into()), Frame::Integer))
     })))
+}
+
+/// Redis keeps the count in the value, which would take a write here. Comparing the bytes is far
+/// quicker than counting, and right in any state.
+fn recall_or_count(key: &[u8], stored: StoredValueRef<'_>) -> Result<i64, HyperLogLogError> {
+    let mut recent = RECENT[xxh3_64(key) as usize % RECENT.len()].lock();
+    if let Some((value, count)) = &*recent
+        && value == stored.value
+    {
+        return Ok(*count);
+    }
+    let count = estimate_cardinality(&[stored.value])?;
+    *recent = Some((stored.value_bytes(), count));
+    Ok(count)
 }
 
 fn merge(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

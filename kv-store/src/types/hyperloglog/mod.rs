@@ -10,6 +10,8 @@
 pub(crate) mod op;
 mod sparse;
 
+use std::borrow::Cow;
+
 use self::sparse::Run;
 use crate::outcome::HyperLogLogError;
 
@@ -46,9 +48,10 @@ pub fn estimate_cardinality(values: &[&[u8]]) -> Result<i64, HyperLogLogError> {
     Ok(union.count())
 }
 
-struct Sketch {
+struct Sketch<'a> {
     header: [u8; HEADER_BYTES],
-    registers: Vec<u8>,
+    /// They are copied when the first one rises.
+    registers: Cow<'a, [u8]>,
 }
 
 /// The greatest value of each register among some sketches.
@@ -57,14 +60,14 @@ struct Union {
     has_dense: bool,
 }
 
-impl Sketch {
-    fn new() -> Sketch {
-        let mut sketch = Sketch { header: *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80", registers: Vec::new() };
-        Run { value: 0, count: REGISTERS_COUNT }.write(&mut sketch.registers);
-        sketch
+impl<'a> Sketch<'a> {
+    fn new() -> Sketch<'a> {
+        let mut registers = Vec::new();
+        Run { value: 0, count: REGISTERS_COUNT }.write(&mut registers);
+        Sketch { header: *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80", registers: registers.into() }
     }
 
-    fn parse(value: &[u8]) -> Result<Sketch, HyperLogLogError> {
+    fn parse(value: &'a [u8]) -> Result<Sketch<'a>, HyperLogLogError> {
         let other = HyperLogLogError::OtherString;
         let (header, registers) = value.split_first_chunk().filter(|_| value.starts_with(b"HYLL")).ok_or(other)?;
         match header[ENCODING_AT] {
@@ -78,7 +81,7 @@ impl Sketch {
             }
             _ => return Err(other),
         }
-        Ok(Sketch { header: *header, registers: registers.to_vec() })
+        Ok(Sketch { header: *header, registers: registers.into() })
     }
 
     fn to_bytes(&self) -> Vec<u8> {
@@ -103,7 +106,18 @@ impl Sketch {
         if union.has_dense {
             self.make_dense();
         }
-        self.raise_all(true, union.values.iter().copied().enumerate().filter(|(_, value)| *value > 0));
+        if !self.is_dense() {
+            self.raise_all(true, union.values.iter().copied().enumerate().filter(|(_, value)| *value > 0));
+            return;
+        }
+
+        let mut both = Union { values: union.values.clone(), has_dense: true };
+        both.add(self);
+        let merged = both.to_dense();
+        if merged != *self.registers {
+            self.registers = merged.into();
+            self.outdate_count();
+        }
     }
 
     /// Finding a register takes a scan of the runs. So for many, the runs are decoded once, and
@@ -130,43 +144,55 @@ impl Sketch {
     }
 
     fn raise(&mut self, register: usize, value: u8) -> bool {
-        let as_runs = (!self.is_dense()).then(|| sparse::raise(&mut self.registers, register, value, SPARSE_BYTES_MAX));
+        let as_runs =
+            (!self.is_dense()).then(|| sparse::raise(self.registers.to_mut(), register, value, SPARSE_BYTES_MAX));
         let has_changed = as_runs.flatten().unwrap_or_else(|| {
             self.make_dense();
             raise_dense(&mut self.registers, register, value)
         });
         if has_changed {
-            self.header[HEADER_BYTES - 1] |= 0x80;
+            self.outdate_count();
         }
         has_changed
+    }
+
+    fn outdate_count(&mut self) {
+        self.header[HEADER_BYTES - 1] |= 0x80;
     }
 
     fn make_dense(&mut self) {
         if self.is_dense() {
             return;
         }
-        let mut dense = vec![0; DENSE_BYTES];
-        let values = sparse::runs(&self.registers).flat_map(|(run, _)| std::iter::repeat_n(run.value, run.count));
-        for (register, value) in values.enumerate() {
-            raise_dense(&mut dense, register, value);
-        }
-        (self.header[ENCODING_AT], self.registers) = (DENSE, dense);
+        let mut all = Union::new();
+        all.add(self);
+        self.registers = all.to_dense().into();
+        self.header[ENCODING_AT] = DENSE;
     }
 }
 
-/// Three bytes hold four dense registers.
-fn unpack([low, middle, high]: [u8; 3]) -> [u8; 4] {
-    [low & 63, low >> 6 | (middle & 15) << 2, middle >> 4 | (high & 3) << 4, high >> 2]
+/// Six bytes hold eight dense registers. Each step halves the fields, and moves them apart.
+fn unpack([a, b, c, d, e, f]: [u8; 6]) -> [u8; 8] {
+    let word = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+    let word = word & 0xff_ffff | (word & 0xffff_ff00_0000) << 8;
+    let word = word & 0x0000_0fff_0000_0fff | (word & 0x00ff_f000_00ff_f000) << 4;
+    (word & 0x003f_003f_003f_003f | (word & 0x0fc0_0fc0_0fc0_0fc0) << 2).to_le_bytes()
 }
 
-fn raise_dense(bytes: &mut [u8], register: usize, value: u8) -> bool {
-    let group = &mut bytes.as_chunks_mut().0[register / 4];
-    let mut values = unpack(*group);
-    let is_lower = values[register % 4] < value;
+fn pack(values: [u8; 8]) -> [u8; 6] {
+    let word = u64::from_le_bytes(values);
+    let word = word & 0x003f_003f_003f_003f | word >> 2 & 0x0fc0_0fc0_0fc0_0fc0;
+    let word = word & 0x0000_0fff_0000_0fff | word >> 4 & 0x00ff_f000_00ff_f000;
+    let [a, b, c, d, e, f, ..] = (word & 0xff_ffff | word >> 8 & 0xffff_ff00_0000).to_le_bytes();
+    [a, b, c, d, e, f]
+}
+
+fn raise_dense(bytes: &mut Cow<'_, [u8]>, register: usize, value: u8) -> bool {
+    let mut values = unpack(bytes.as_chunks().0[register / 8]);
+    let is_lower = values[register % 8] < value;
     if is_lower {
-        values[register % 4] = value;
-        let [a, b, c, d] = values;
-        *group = [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
+        values[register % 8] = value;
+        bytes.to_mut().as_chunks_mut().0[register / 8] = pack(values);
     }
     is_lower
 }
@@ -176,28 +202,52 @@ impl Union {
         Union { values: vec![0; REGISTERS_COUNT], has_dense: false }
     }
 
-    fn add(&mut self, sketch: &Sketch) {
+    fn add(&mut self, sketch: &Sketch<'_>) {
         if sketch.is_dense() {
             self.has_dense = true;
-            for (values, group) in self.values.as_chunks_mut::<4>().0.iter_mut().zip(sketch.registers.as_chunks().0) {
-                values.iter_mut().zip(unpack(*group)).for_each(|(value, other)| *value = other.max(*value));
+            // With many registers at a time, the compiler takes the maxima with vector instructions.
+            let blocks = self.values.as_chunks_mut::<256>().0.iter_mut().zip(sketch.registers.as_chunks::<192>().0);
+            for (values, groups) in blocks {
+                let others: [[u8; 8]; 32] = std::array::from_fn(|at| unpack(groups.as_chunks().0[at]));
+                values.iter_mut().zip(others.as_flattened()).for_each(|(value, other)| *value = (*other).max(*value));
             }
         } else {
             let mut at = 0;
             for (run, _) in sparse::runs(&sketch.registers) {
-                self.values[at..at + run.count].iter_mut().for_each(|value| *value = run.value.max(*value));
+                if run.value > 0 {
+                    self.values[at..at + run.count].iter_mut().for_each(|value| *value = run.value.max(*value));
+                }
                 at += run.count;
             }
         }
+    }
+
+    fn to_dense(&self) -> Vec<u8> {
+        let groups: Vec<[u8; 6]> = self.values.as_chunks().0.iter().map(|values| pack(*values)).collect();
+        groups.into_flattened()
+    }
+
+    /// How many registers have each value.
+    fn histogram(&self) -> [u32; 64] {
+        // Neighbours often have the same value, and would wait for each other at one counter.
+        let mut lanes = [[0u32; 64]; 8];
+        let mut zeros_count = 0;
+        for values in self.values.as_chunks::<8>().0 {
+            if *values == [0; 8] {
+                zeros_count += 8;
+            } else {
+                lanes.iter_mut().zip(values).for_each(|(lane, value)| lane[usize::from(value % 64)] += 1);
+            }
+        }
+        lanes[0][0] += zeros_count;
+        std::array::from_fn(|value| lanes.iter().map(|lane| lane[value]).sum())
     }
 
     /// The estimator of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
     /// sketches" (arXiv 1702.01284), which Redis uses too.
     fn count(&self) -> i64 {
         const ALPHA: f64 = 0.721_347_520_444_481_7;
-        let mut histogram = [0u32; 64];
-        self.values.iter().for_each(|value| histogram[usize::from(*value)] += 1);
-        let histogram = histogram.map(f64::from);
+        let histogram = self.histogram().map(f64::from);
         let m = REGISTERS_COUNT as f64;
         let saturated = m * tau((m - histogram[VALUE_BITS + 1]) / m);
         let sum = histogram[1..=VALUE_BITS].iter().rev().fold(saturated, |sum, count| (sum + count) * 0.5);
@@ -251,4 +301,19 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
         hash = times(hash ^ tail.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)));
     }
     fold(times(fold(hash)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dense_registers_have_six_bits_each_from_the_lowest_on() {
+        for (register, value) in (0..8).flat_map(|register| (0..64).map(move |value| (register, value))) {
+            let mut values = [0; 8];
+            values[register] = value;
+            let bytes = *(u64::from(value) << (6 * register)).to_le_bytes().first_chunk().unwrap();
+            assert_eq!((pack(values), unpack(bytes)), (bytes, values));
+        }
+    }
 }
