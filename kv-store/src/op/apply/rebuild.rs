@@ -1,12 +1,17 @@
 //! Replaces a key by the value that several ops build: see [`Op::Rebuild`].
 
 use crate::base::expiry::Expiry;
+use crate::base::levels::JOINED_SINCE;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::applying::report::{DEL, Notices, Report};
 use crate::keyspace::journal::mutation::ExpirySource;
 use crate::op::Op;
+use crate::op::collection::CollectionOp;
 use crate::op::condition::Origin;
 use crate::outcome::Outcome;
+use crate::types::hash::op::HashOp;
+use crate::types::set::op::SetOp;
+use crate::types::sorted_set::SortedSetOp;
 
 impl Applying<'_> {
     pub(super) fn rebuild(&mut self, key: &[u8], origin: Origin, if_absent: bool, ops: &[Op<'_>]) -> Outcome {
@@ -19,7 +24,8 @@ impl Applying<'_> {
         let counts = (self.changes, self.value_bytes);
         let failure = self.muted(|entry| {
             entry.remove(key, &[]);
-            ops.iter().map(|op| entry.run(op)).find(Outcome::is_failure)
+            let (first, rest) = if entry.level() >= JOINED_SINCE { join_additions(ops) } else { (None, ops) };
+            first.iter().chain(rest).map(|op| entry.run(op)).find(Outcome::is_failure)
         });
         if let Some(failure) = failure {
             self.store.restore(savepoint);
@@ -49,4 +55,36 @@ impl Applying<'_> {
         }
         Outcome::Done
     }
+}
+
+/// Makes one op of the first ones that add alike, so that it builds the collection at once. Also
+/// returns the others.
+fn join_additions<'o, 'a>(ops: &'o [Op<'a>]) -> (Option<Op<'a>>, &'o [Op<'a>]) {
+    let [Op::Collection { key, op: first }, later @ ..] = ops else { return (None, ops) };
+    let mut joined = first.clone();
+    let joins = |op: &&Op<'a>| matches!(op, Op::Collection { op, .. } if join(&mut joined, op));
+    let count = later.iter().take_while(joins).count();
+    (Some(Op::Collection { key, op: joined }), &later[count..])
+}
+
+/// Adds the elements of `next` to `joined`. Returns `false` if no op can do the work of both.
+fn join<'a>(joined: &mut CollectionOp<'a>, next: &CollectionOp<'a>) -> bool {
+    use CollectionOp::{Hash, Set, SortedSet};
+
+    match (joined, next) {
+        (Set(SetOp::Add { members }), Set(SetOp::Add { members: more })) => members.extend(more),
+        (Hash(HashOp::Set { fields, if_absent }), Hash(HashOp::Set { fields: more, if_absent: other }))
+            if if_absent == other =>
+        {
+            fields.extend(more);
+        }
+        (
+            SortedSet(SortedSetOp::Add { members, condition }),
+            SortedSet(SortedSetOp::Add { members: more, condition: other }),
+        ) if condition == other => {
+            members.extend(more);
+        }
+        _ => return false,
+    }
+    true
 }

@@ -5,7 +5,7 @@ use crate::base::expiry::{Expiry, ExpiryCondition, expiry_condition_holds};
 use crate::base::kind::Kind;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::applying::report::Notices;
-use crate::keyspace::editor::Editor;
+use crate::keyspace::editor::{Editor, Named};
 use crate::keyspace::journal::mutation::{Edit, ExpirySource, owned};
 use crate::outcome::Outcome;
 use crate::storage::elements::Elements;
@@ -43,8 +43,16 @@ impl HashEditor<'_> {
         }
     }
 
+    /// Returns how many fields are new.
+    pub(super) fn set_all(&mut self, fields: &[(&[u8], &[u8])], if_absent: bool) -> u64 {
+        if self.stored.fill(fields.iter().map(|(name, value)| Named::field(name, value))) {
+            return fields.len() as u64;
+        }
+        fields.iter().filter(|(name, value)| self.set(name, value, if_absent)).count() as u64
+    }
+
     /// Returns whether the field is new.
-    pub(super) fn set(&mut self, field: &[u8], value: &[u8], if_absent: bool) -> bool {
+    fn set(&mut self, field: &[u8], value: &[u8], if_absent: bool) -> bool {
         let len = self.seen().len();
         if !(if_absent && self.seen().get(field).is_some()) {
             self.put(field, value, None);

@@ -216,10 +216,7 @@ impl<'a> HashOp<'a> {
         match self {
             HashOp::Set { fields, if_absent } => {
                 allow_fields(entry, key, fields)?;
-                entry.edit_hash(key, &["hset"], |hash| {
-                    let is_new = |(field, value): &&(&[u8], &[u8])| hash.set(field, value, *if_absent);
-                    Outcome::Count(fields.iter().filter(is_new).count() as u64)
-                })
+                entry.edit_hash(key, &["hset"], |hash| Outcome::Count(hash.set_all(fields, *if_absent)))
             }
             HashOp::Remove { fields } => entry.edit_hash(key, &["hdel"], |hash| {
                 Outcome::Count(fields.iter().filter(|field| hash.remove(field)).count() as u64)

@@ -15,7 +15,16 @@ use crate::storage::value::StoredValueRef;
 
 /// A union of so few sources searches the earlier ones for each member. Large sets have the same
 /// order, so these searches stay in the cache, unlike those in a table of all members.
-const SEARCHED_SOURCES_MAX: usize = 4;
+pub(super) const SEARCHED_SOURCES_MAX: usize = 4;
+
+/// Most members in the table of a combination that only reads.
+pub(super) const TABLE_COUNT_MAX: u64 = 1 << 22;
+
+/// The same for a result that may take so much memory. A full node has room for a small table.
+pub(super) fn table_count_max(room_bytes: u64) -> u64 {
+    const MEMBER_BYTES: u64 = 48;
+    (room_bytes / MEMBER_BYTES).max(1 << 16)
+}
 
 /// The members of a set, borrowed from a store or a view. A small set of integers has them in
 /// ascending order.
@@ -94,28 +103,39 @@ pub enum SetOperator {
 impl SetOperator {
     /// The members of the result, each once.
     pub fn combine<'s, 'a: 's>(self, sets: &'s [SetRef<'a>]) -> impl Iterator<Item = &'a [u8]> + 's {
-        self.members(sets.iter().map(|set| set.0).collect())
+        self.members(sets.iter().map(|set| set.0).collect(), TABLE_COUNT_MAX)
     }
 
-    /// The same for sets and sorted sets.
-    pub(super) fn members(self, mut sources: Vec<Elements<'_>>) -> impl Iterator<Item = &[u8]> {
+    /// The same for sets and sorted sets. Before the first member, it puts at most
+    /// `table_count_max` others into a table.
+    pub(super) fn members(self, mut sources: Vec<Elements<'_>>, table_count_max: u64) -> impl Iterator<Item = &[u8]> {
         if self == SetOperator::Intersection {
             sources.sort_by_key(|source| source.len());
         }
+        // Only lookups use the table, so its order does not matter.
+        let mut excluded = HashSet::new();
+        if self == SetOperator::Difference && sources.len() > SEARCHED_SOURCES_MAX {
+            // Each further source costs the lesser of its own length and that of the first one.
+            let first_count = sources[0].len();
+            let mut left_count = table_count_max;
+            let is_listed = |source: &mut Elements<'_>| {
+                let fits = source.len() < first_count.min(left_count);
+                left_count -= if fits { source.len() } else { 0 };
+                fits
+            };
+            excluded.extend(sources.extract_if(1.., is_listed).flat_map(names_of));
+        }
+
         let walked_count = if self == SetOperator::Union { sources.len() } else { 1 };
-        let names = sources.clone().into_iter().take(walked_count).enumerate().flat_map(|(at, source)| {
-            let skipped = if source.kind() == Kind::SortedSet { Score::BYTES } else { 0 };
-            source.range(0..u64::MAX).map(move |(key, _)| (at, &key[skipped..]))
-        });
-        // Only lookups use it, so its order does not matter.
-        let mut seen = HashSet::new();
+        let walked = sources.clone().into_iter().take(walked_count).enumerate();
+        let names = walked.flat_map(|(at, source)| names_of(source).map(move |member| (at, member)));
         names.filter_map(move |(at, member)| {
             let has = |source: &Elements<'_>| source.find(member).is_some();
             let is_in_result = match self {
-                SetOperator::Union if sources.len() > SEARCHED_SOURCES_MAX => seen.insert(member),
+                SetOperator::Union if sources.len() > SEARCHED_SOURCES_MAX => excluded.insert(member),
                 SetOperator::Union => !sources[..at].iter().any(has),
                 SetOperator::Intersection => sources[1..].iter().all(has),
-                SetOperator::Difference => !sources[1..].iter().any(has),
+                SetOperator::Difference => !excluded.contains(member) && !sources[1..].iter().any(has),
             };
             is_in_result.then_some(member)
         })
@@ -124,4 +144,10 @@ impl SetOperator {
     pub(super) fn read(from: &mut Source<'_, '_>) -> Result<SetOperator, OpError> {
         from.one_of(&[SetOperator::Union, SetOperator::Intersection, SetOperator::Difference])
     }
+}
+
+/// The members of a set or a sorted set.
+fn names_of(source: Elements<'_>) -> impl Iterator<Item = &[u8]> {
+    let skipped = if source.kind() == Kind::SortedSet { Score::BYTES } else { 0 };
+    source.range(0..u64::MAX).map(move |(key, _)| &key[skipped..])
 }

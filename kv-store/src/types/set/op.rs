@@ -8,14 +8,14 @@
 //! Combine := 4  operator:u8 (Union, Intersection, Difference)  many(bytes(source))
 //! ```
 
-use super::{SetOperator, SetRef};
+use super::{SetOperator, SetRef, table_count_max};
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
 use crate::base::limits::OpError;
 use crate::base::wire::Sink;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::applying::report::Notices;
-use crate::keyspace::editor::Editor;
+use crate::keyspace::editor::{Editor, Named};
 use crate::keyspace::journal::mutation::{Edit, owned};
 use crate::outcome::Outcome;
 use crate::storage::elements::Elements;
@@ -120,6 +120,9 @@ impl<'a> SetOp<'a> {
             SetOp::Add { ref members } => {
                 entry.allow_growth(key, members.iter().map(|member| member.len()))?;
                 entry.edit(key, Kind::Set, &["sadd"], |set| {
+                    if set.fill(members.iter().map(|member| Named::member(member, None))) {
+                        return Outcome::Count(members.len() as u64);
+                    }
                     Outcome::Count(members.iter().filter(|member| set.add(member)).count() as u64)
                 })
             }
@@ -165,7 +168,8 @@ fn combine(entry: &Applying<'_>, operator: SetOperator, sources: &[&[u8]], room_
     let total: u64 = sets.iter().map(|set| set.len()).sum();
     let dominant = sets.iter().position(|set| set.len() > total - total / 4).map(|at| (at, sets[at].0));
     let (SetOperator::Union, Some((at, Elements::Large(shared)))) = (operator, dominant) else {
-        return entry.editor(Kind::Set).filled(operator.combine(&sets).map(|member| (member, None)), room_bytes);
+        let members = operator.members(sets.iter().map(|set| set.0).collect(), table_count_max(room_bytes));
+        return entry.editor(Kind::Set).filled(members.map(|member| (member, None)), room_bytes);
     };
     // The result shares the tree of that set, so it costs only the others.
     let mut result = entry.editor_of(shared.to_buf(entry.secret()));

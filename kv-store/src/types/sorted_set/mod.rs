@@ -1,5 +1,6 @@
 //! Sorted sets: reading them, and what reads and ops share.
 
+mod combination;
 mod description;
 mod op;
 
@@ -11,8 +12,8 @@ use crate::base::ranks::ranks_between;
 use crate::base::score::Score;
 use crate::storage::elements::Elements;
 use crate::storage::value::StoredValueRef;
-use crate::types::set::SetOperator;
 
+pub use combination::{Aggregate, Combination};
 pub use op::{ScoreCondition, SortedSetOp};
 
 /// The members of a sorted set, borrowed from a store or a view. They are in the order of their
@@ -199,84 +200,4 @@ fn is_within(member: &[u8], bounds: (Bound<&[u8]>, Bound<&[u8]>)) -> bool {
 
 fn split(key: &[u8]) -> (&[u8], Score) {
     Score::split_key(key).expect("the key of a member begins with its score")
-}
-
-/// How the scores of one member in several sets become one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Aggregate {
-    /// Their sum.
-    #[default]
-    Sum,
-    /// The least one.
-    Min,
-    /// The greatest one.
-    Max,
-}
-
-/// A union, intersection or difference of sorted sets. A set counts as one whose scores are 1. A
-/// product or sum that is not a number counts as 0. As in Redis, an intersection does so only
-/// with its first product: a later one makes a sum 0, and is neither least nor greatest.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Combination<'a> {
-    /// Which members the result has.
-    pub operator: SetOperator,
-    /// The keys, each with the factor for its scores.
-    pub sources: Vec<(&'a [u8], Score)>,
-    /// Which scores they get.
-    pub aggregate: Aggregate,
-}
-
-impl Combination<'_> {
-    /// The members of the result in no particular order, with their scores. `get` finds the pair of
-    /// a key.
-    ///
-    /// # Errors
-    ///
-    /// A source is neither a set nor a sorted set.
-    pub fn members<'p, G: Fn(&[u8]) -> Option<StoredValueRef<'p>>>(
-        &self,
-        get: G,
-    ) -> Result<impl Iterator<Item = (&'p [u8], Score)> + use<'p, G>, WrongType> {
-        self.members_by(get, false)
-    }
-
-    /// The same. If it `counts`, every score of a source is taken to be 1.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Combination::members`].
-    pub fn members_by<'p, G: Fn(&[u8]) -> Option<StoredValueRef<'p>>>(
-        &self,
-        get: G,
-        counts: bool,
-    ) -> Result<impl Iterator<Item = (&'p [u8], Score)> + use<'p, G>, WrongType> {
-        let source = |(key, weight): &(&[u8], Score)| {
-            let stored = get(key);
-            Ok((Elements::of(stored, Kind::SortedSet).or_else(|_| Elements::of(stored, Kind::Set))?, *weight))
-        };
-        let mut sources = self.sources.iter().map(source).collect::<Result<Vec<_>, WrongType>>()?;
-        let members = self.operator.members(sources.iter().map(|(elements, _)| *elements).collect());
-        // The order of a sum can change its last bit. Redis begins with the smallest set.
-        sources.sort_by_key(|(elements, _)| elements.len());
-        let aggregate = self.aggregate;
-        let or_zero = |number: f64| if number.is_nan() { 0.0 } else { number };
-        let is_union = self.operator == SetOperator::Union;
-        Ok(members.map(move |member| {
-            let mut products = sources.iter().filter_map(|(elements, weight)| {
-                let score =
-                    Score::split_key(elements.find(member)?).filter(|_| !counts).map_or(Score::ONE, |(_, score)| score);
-                Some(score.get() * weight.get())
-            });
-            let first = or_zero(products.next().expect("a source has the member"));
-            let score =
-                products.map(|product| if is_union { or_zero(product) } else { product }).fold(first, |a, b| {
-                    match aggregate {
-                        Aggregate::Sum => or_zero(a + b),
-                        Aggregate::Min => a.min(b),
-                        Aggregate::Max => a.max(b),
-                    }
-                });
-            (member, Score::new(score).expect("min and max skip what is not a number"))
-        }))
-    }
 }

@@ -27,7 +27,7 @@ use crate::base::score::Score;
 use crate::base::wire::Sink;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::applying::report::Notices;
-use crate::keyspace::editor::Editor;
+use crate::keyspace::editor::{Editor, Named};
 use crate::keyspace::journal::mutation::{Edit, owned};
 use crate::outcome::Outcome;
 use crate::storage::elements::Elements;
@@ -35,7 +35,7 @@ use crate::storage::large::element::ELEMENT_OVERHEAD_BYTES;
 use crate::storage::large::trees::Collection;
 use crate::storage::large::{LargeBuf, LargeRef};
 use crate::storage::packed;
-use crate::types::set::SetOperator;
+use crate::types::set::{SetOperator, table_count_max};
 use crate::types::shared::{QUICK_COUNT_MAX, Reach};
 
 /// Which scores an op leaves as they are. The default sets all.
@@ -228,6 +228,11 @@ impl<'a> SortedSetOp<'a> {
                     if members.iter().all(|(member, _)| set.score(member).is_some()) { Ok(()) } else { Err(full) }
                 })?;
                 entry.edit(key, Kind::SortedSet, &["zadd"], |set| {
+                    if !condition.adds_none
+                        && set.fill(members.iter().map(|&(name, score)| Named::member(name, Some(score))))
+                    {
+                        return Outcome::Integers(vec![Some(members.len() as i64), Some(0)]);
+                    }
                     let mut counts = [0, 0];
                     for &(member, score) in members {
                         let before = SortedSetRef(set.elements()).score(member);
@@ -272,11 +277,13 @@ impl<'a> SortedSetOp<'a> {
                     notices_of_combination(combination.operator),
                     |out| self.write(out),
                     |entry| {
+                        let room_bytes = entry.room_for(key);
+                        let counts = matches!(self, SortedSetOp::Tally(_));
                         let members =
-                            combination.members_by(|key| entry.live(key), matches!(self, SortedSetOp::Tally(_)))?;
+                            combination.members_within(|key| entry.live(key), counts, table_count_max(room_bytes))?;
                         entry
                             .editor(Kind::SortedSet)
-                            .filled(members.map(|(member, score)| (member, Some(score))), entry.room_for(key))
+                            .filled(members.map(|(member, score)| (member, Some(score))), room_bytes)
                     },
                 )
             }

@@ -1,3 +1,4 @@
+mod bulk;
 mod clock_step;
 mod field_expiry;
 mod files;

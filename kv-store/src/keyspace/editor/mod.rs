@@ -5,6 +5,8 @@
 //! an insertion the one halfway between its neighbours. If none is free, more and more neighbours
 //! get new labels, until their range has room again.
 
+mod bulk;
+
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -15,17 +17,15 @@ use crate::base::integer::parse_integer;
 use crate::base::kind::Layout;
 use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::base::score::Score;
-use crate::outcome::Outcome;
 use crate::storage::digest::Secret;
 use crate::storage::elements::Elements;
-use crate::storage::large::element::{ELEMENT_OVERHEAD_BYTES, LABEL_STEP, NAME_HASH_BYTES, name_hash, name_key};
-use crate::storage::large::{CollectionBuilder, LargeBuf};
+use crate::storage::large::LargeBuf;
+use crate::storage::large::element::{LABEL_STEP, name_key};
 use crate::storage::packed;
 
-const FIRST_LABEL: u64 = 1 << 63;
+pub(crate) use self::bulk::Named;
 
-/// Members that count more than this in the large form cannot be packed.
-const ALWAYS_LARGE_BYTES: u64 = 2 * packed::BYTES_MAX as u64 + packed::COUNT_MAX * large_bytes(b"", true);
+const FIRST_LABEL: u64 = 1 << 63;
 
 /// An owned collection.
 pub(crate) enum Content {
@@ -122,49 +122,6 @@ impl Editor {
 
     pub(crate) fn elements(&self) -> Elements<'_> {
         self.content.elements()
-    }
-
-    /// Fills an empty set or sorted set with distinct members. Only the latter has scores. It stops
-    /// as soon as the result is certain to exceed `room_bytes`.
-    pub(crate) fn filled<'m>(
-        mut self,
-        members: impl Iterator<Item = (&'m [u8], Option<Score>)>,
-        room_bytes: u64,
-    ) -> Result<Editor, Outcome> {
-        let mut left_bytes = room_bytes.max(ALWAYS_LARGE_BYTES);
-        let fitting = members.map(|(member, score)| {
-            left_bytes = left_bytes.checked_sub(large_bytes(member, score.is_some()))?;
-            Some((member, score))
-        });
-        let members: Vec<_> = fitting.collect::<Option<_>>().ok_or(Outcome::OutOfMemory)?;
-        if members.len() as u64 <= packed::COUNT_MAX {
-            for (member, score) in members {
-                match score {
-                    Some(score) => self.put_score(member, None, score),
-                    None => _ = self.put(member, b""),
-                }
-            }
-            return Ok(self);
-        }
-        // The members of each source come in order, and this sort merges such runs.
-        let head_of = |member, score: Option<Score>| {
-            score.map_or_else(|| name_hash(member).into(), |score| u64::from_be_bytes(score.to_bytes()))
-        };
-        let mut keys: Vec<_> = members.into_iter().map(|(member, score)| (head_of(member, score), member)).collect();
-        keys.sort();
-        let kind = self.elements().kind();
-        let mut builder = CollectionBuilder::new(kind, &self.secret);
-        let mut key = Vec::new();
-        let head_bytes = if kind.layout() == Layout::Names { NAME_HASH_BYTES } else { Score::BYTES };
-        for (head, member) in keys {
-            key.clear();
-            [&head.to_be_bytes()[size_of::<u64>() - head_bytes..], member]
-                .into_iter()
-                .for_each(|part| key.extend_from_slice(part));
-            assert!(builder.push(&key, b"", None), "the members are distinct");
-        }
-        let content = Content::Large(builder.finish().expect("the members are distinct"));
-        Ok(Editor { content, is_changed: true, ..self })
     }
 
     /// Sets a field, or adds a member of a set. Returns whether it is new.
@@ -314,14 +271,6 @@ fn has_room(bytes: &[u8], more_bytes: usize) -> bool {
     bytes.len() + more_bytes + packed::LENGTHS_BYTES_MAX <= packed::BYTES_MAX
 }
 
-/// What a member counts against the memory limit in the large form. One with a score is in two
-/// trees.
-const fn large_bytes(member: &[u8], has_score: bool) -> u64 {
-    let named_bytes = (NAME_HASH_BYTES + member.len()) as u64 + ELEMENT_OVERHEAD_BYTES;
-    let scored_bytes = (2 * Score::BYTES + member.len()) as u64 + ELEMENT_OVERHEAD_BYTES;
-    if has_score { named_bytes + scored_bytes } else { named_bytes }
-}
-
 /// The place of a new member in a packed set, if all are integers.
 fn rank_among_integers(bytes: &[u8], member: &[u8]) -> Option<u64> {
     let new = parse_integer(member).filter(|_| packed::kind(bytes).layout() == Layout::Names)?;
@@ -329,7 +278,7 @@ fn rank_among_integers(bytes: &[u8], member: &[u8]) -> Option<u64> {
 }
 
 fn label(list: &LargeBuf, rank: u64) -> Option<u64> {
-    list.as_ref().nth_numbered(rank).map(|((label, _), _)| label)
+    list.as_ref().number_at(rank).map(|(label, _)| label)
 }
 
 fn insert_with_new_labels(list: &mut LargeBuf, rank: u64, value: &[u8]) {
