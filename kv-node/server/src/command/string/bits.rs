@@ -7,7 +7,8 @@ use bytes::Bytes;
 use kv_node_resp::{Frame, parse_integer};
 use kv_store::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kv_store::values::string::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
-use kv_store::{Op, Outcome};
+use kv_store::{Op, Outcome, StoredValueRef};
+use multiversion::multiversion;
 
 use super::{KEY, READ_ONE, WRITE_ONE};
 use crate::command::args::Keyword;
@@ -175,19 +176,42 @@ impl Part {
         let first = place(self.first).min(end);
         first as usize * unit_bits..end as usize * unit_bits
     }
+
+    /// The first and the last byte that it needs, and the same part within these. `None` if these
+    /// may be many, because an outcome copies a part but shares a whole value.
+    fn narrowed(self) -> Option<((i64, i64), Part)> {
+        const NARROW_MAX: u64 = 1024;
+        let last =
+            self.last.filter(|last| (*last < 0) == (self.first < 0) && last.abs_diff(self.first) < NARROW_MAX)?;
+        match self.is_in_bits {
+            false => Some(((self.first, last), Part::WHOLE)),
+            true if self.first < 0 || last < self.first => None,
+            true => {
+                let skipped = self.first / 8 * 8;
+                Some((
+                    (self.first / 8, last / 8),
+                    Part { first: self.first - skipped, last: Some(last - skipped), ..self },
+                ))
+            }
+        }
+    }
+
+    fn count_in(self, stored: Option<StoredValueRef<'_>>) -> Frame {
+        // Both may mean the first byte if the value is shorter.
+        let is_backward = self.last.is_some_and(|last| last < self.first && self.first < 0);
+        let stored = stored.filter(|_| !is_backward);
+        Frame::Integer(stored.map_or(0, |stored| count_bits(stored.value, self.bits(stored.value))))
+    }
 }
 
-fn bit_count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let range = &request[2..];
-    // Both may mean the first byte if the value is shorter.
-    let is_backward = matches!(range, [first, last] | [first, last, _]
-        if parse_integer(first).zip(parse_integer(last)).is_some_and(|(first, last)| last < first && first < 0));
-    let part = Part::read(range)?;
-    Ok(Action::read_string(&request[1], move |stored| {
-        Frame::Integer(
-            stored.filter(|_| !is_backward).map_or(0, |stored| count_bits(stored.value, part.bits(stored.value))),
-        )
-    }))
+fn bit_count(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let part = Part::read(&request[2..])?;
+    // A proxy's request must become the same op in every release, so it reads the whole value. That
+    // is logged only if it is small.
+    if let Some((bytes, within)) = part.narrowed().filter(|_| !client.is_behind_proxy()) {
+        return Ok(Action::Read(Read::of_part(request[1].clone(), bytes, move |stored| within.count_in(stored))));
+    }
+    Ok(Action::read_string(&request[1], move |stored| part.count_in(stored)))
 }
 
 fn count_bits(value: &[u8], bits: Range<usize>) -> i64 {
@@ -196,10 +220,27 @@ fn count_bits(value: &[u8], bits: Range<usize>) -> i64 {
     }
     let first = bits.start / 8;
     let last = (bits.end - 1) / 8;
-    let count: i64 = value[first..=last].iter().map(|byte| i64::from(byte.count_ones())).sum();
+    let count = count_ones(&value[first..=last]) as i64;
     let before = value[first] & !(0xff >> (bits.start % 8));
     let after = value[last] & (0x7f >> ((bits.end - 1) % 8));
     count - i64::from(before.count_ones() + after.count_ones())
+}
+
+#[multiversion(targets("x86_64+avx512f+avx512vpopcntdq", "x86_64+avx2+popcnt", "x86_64+popcnt"))]
+fn count_ones(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks();
+    let in_words: u64 = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum();
+    in_words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
+}
+
+/// The position of the first byte that differs from `skipped`.
+fn first_other_than(skipped: u8, bytes: &[u8]) -> Option<usize> {
+    /// The compiler compares so many bytes with a few vector instructions.
+    const BLOCK_BYTES: usize = 128;
+    let is_skipped =
+        |block: &&[u8; BLOCK_BYTES]| block.iter().fold(0, |differing, byte| differing | byte ^ skipped) == 0;
+    let start = bytes.as_chunks().0.iter().take_while(is_skipped).count() * BLOCK_BYTES;
+    Some(start + bytes[start..].iter().position(|byte| *byte != skipped)?)
 }
 
 fn bit_position(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -233,7 +274,7 @@ fn find_bit(value: &[u8], bits: Range<usize>, is_set: bool) -> Option<usize> {
     let in_first = (value[first] ^ flip) & (0xff >> (bits.start % 8));
     let (byte, wanted) = match in_first {
         0 => {
-            let byte = first + 1 + value[first + 1..].iter().position(|byte| *byte != flip)?;
+            let byte = first + 1 + first_other_than(flip, &value[first + 1..=(bits.end - 1) / 8])?;
             (byte, value[byte] ^ flip)
         }
         wanted => (first, wanted),
@@ -274,7 +315,29 @@ mod tests {
         value[offset / 8] & 0x80 >> (offset % 8) != 0
     }
 
+    #[test]
+    fn every_place_of_a_long_value_is_found() {
+        for at in 0..300 {
+            let mut value = [0; 300];
+            value[at] = 1;
+            assert_eq!((count_bits(&value, 0..2400), find_bit(&value, 0..2400, true)), (1, Some(at * 8 + 7)));
+        }
+    }
+
     proptest! {
+        #[test]
+        fn a_narrowed_part_has_the_same_bits(
+            value in proptest::collection::vec(any::<u8>(), 0..6),
+            (first, last, is_in_bits) in (-50i64..50, -50i64..50, any::<bool>()),
+        ) {
+            let stored = kv_store::StoredValue::new(value.into(), Default::default(), kv_store::Index::ZERO);
+            let scale = if is_in_bits { 1 } else { 6 };
+            let part = Part { first: first / scale, last: Some(last / scale), is_in_bits };
+            if let Some(((first, last), within)) = part.narrowed() {
+                prop_assert_eq!(within.count_in(Some(stored.as_ref().part(first, last))), part.count_in(Some(stored.as_ref())));
+            }
+        }
+
         #[test]
         fn parts_are_counted_and_searched_bit_by_bit(
             value in proptest::collection::vec(prop_oneof![Just(0), Just(0xff), any::<u8>()], 0..6),
