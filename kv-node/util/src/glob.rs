@@ -14,6 +14,9 @@ pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     loop {
         if let [b'*', rest @ ..] = pattern {
             pattern = rest;
+            if rest.is_empty() {
+                return true;
+            }
             retry = Some((rest, text));
             continue;
         }
@@ -32,6 +35,20 @@ pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
                 retry = Some((after_star, later));
             }
             _ => return false,
+        }
+    }
+}
+
+/// The bytes that every matching text begins with.
+pub fn prefix(mut pattern: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::new();
+    loop {
+        match pattern {
+            [] | [b'*' | b'?' | b'[', ..] => return prefix,
+            [b'\\', literal, rest @ ..] | [literal, rest @ ..] => {
+                prefix.push(*literal);
+                pattern = rest;
+            }
         }
     }
 }
@@ -83,6 +100,7 @@ mod tests {
     fn check(pattern: &str, matching: &[&str], other: &[&str]) {
         for text in matching {
             assert!(matches(pattern.as_bytes(), text.as_bytes()), "{pattern} should match {text}");
+            assert!(text.as_bytes().starts_with(&prefix(pattern.as_bytes())), "{text} lacks the prefix of {pattern}");
         }
         for text in other {
             assert!(!matches(pattern.as_bytes(), text.as_bytes()), "{pattern} should not match {text}");
@@ -104,6 +122,13 @@ mod tests {
         check("a*b*c", &["abc", "aXbXbXc"], &["acb"]);
         check("[ab", &["a", "b"], &["c", ""]);
         check("user:*:name", &["user:1:name", "user::name"], &["user:1:names"]);
+    }
+
+    #[test]
+    fn a_prefix_ends_at_the_first_wildcard() {
+        for (pattern, expected) in [("user:*:name", "user:"), (r"a\*b?", "a*b"), ("a[b]", "a"), (r"a\", r"a\")] {
+            assert_eq!(prefix(pattern.as_bytes()), expected.as_bytes());
+        }
     }
 
     #[test]

@@ -193,6 +193,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: REMOVE_FAST,
         categories: Some(&[Category::Keyspace, Category::Dangerous]),
         since: "4.0.0",
+        complexity: "O(n) while the keys fit into the history of changes, else O(1)",
         summary: "Exchanges the keys of two databases.",
         arguments: &[Argument::integer("index1"), Argument::integer("index2")],
         reach: Reach::Databases,
@@ -251,8 +252,11 @@ fn keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let pattern = request[1].clone();
     Ok(Action::read(LONG, move |view| {
         let database = view.database();
-        let matching =
-            database.iter().map(|(key, _)| key).filter(|key| glob::matches(&pattern, key) && database.owns(key));
+        let prefix = glob::prefix(&pattern);
+        let matching = database
+            .prefix(&prefix)
+            .map(|(key, _)| key)
+            .filter(|key| glob::matches(&pattern, key) && database.owns(key));
         Frame::Array(matching.map(|key| Frame::Bulk(Bytes::copy_from_slice(key))).collect())
     }))
 }

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kv_node_resp::Frame;
 use kv_node_util::glob;
-use kv_store::ReadView;
 use kv_store::unstable::ReadViewExt;
+use kv_store::{ReadView, end_of_prefix};
 
 use crate::clients::cursors::{Position, ask_for_cursor};
 use crate::command::args::Arguments;
@@ -116,7 +116,15 @@ impl ScanCall {
         let count = page_count(self.count, from);
         let mut keys = Vec::new();
         let mut bytes = 0;
-        for (visited_count, (key, stored)) in view.range(&from.next_key, None).enumerate() {
+        // The keys are in order, so only those with the pattern's prefix are visited.
+        let prefix = self.pattern.as_deref().map(glob::prefix).unwrap_or_default();
+        let end = end_of_prefix(&prefix);
+        let first = std::cmp::max(&from.next_key[..], &prefix[..]);
+        if end.as_deref().is_some_and(|end| end <= first) {
+            return (keys, None);
+        }
+
+        for (visited_count, (key, stored)) in view.range(first, end.as_deref()).enumerate() {
             if visited_count == count || bytes >= REPLY_BYTES_MAX {
                 let next = Position {
                     next_key: Bytes::copy_from_slice(key),
@@ -194,6 +202,20 @@ mod tests {
         let after = |visited_count| Position { visited_count, keys_count_max: 100, ..Position::default() };
         let counts = [100, 101, 125, 126, 200, 400, u64::MAX].map(|visited| page_count(10, &after(visited)));
         assert_eq!(counts, [10, 20, 20, 40, 160, VISITED_COUNT_MAX, VISITED_COUNT_MAX]);
+    }
+
+    #[test]
+    fn a_scan_visits_only_the_keys_with_the_prefix_of_its_pattern() {
+        let mut store = Store::new([1; 32]);
+        for (index, key) in (1..).zip(["a", "b", "user", "user:1", "user:2", "user;", "x", "y"]) {
+            apply(&mut store, index, &put(key.as_bytes()));
+        }
+        let call = ScanCall { pattern: Some("user:*".into()), count: 2, kind: None };
+        let (keys, next) = call.take(&store, &Position::default());
+        assert_eq!((keys, next.is_none()), (vec!["user:1".into(), "user:2".into()], true));
+
+        let behind = Position { next_key: "x".into(), ..Position::default() };
+        assert!(matches!(call.take(&store, &behind), (keys, None) if keys.is_empty()));
     }
 
     proptest! {
