@@ -56,12 +56,12 @@ impl Access {
 /// Logs which users differ after a change, which is not certain if it has ended with `UNKNOWN`.
 pub(super) fn log_change(before: &Users, after: &Users, by: &[u8], is_certain: bool) {
     let was = if is_certain { "was" } else { "may have been" };
-    let names: BTreeSet<_> = before.iter().chain(after.iter()).map(|(name, _)| name).collect();
+    let changed = before.changed_since(after).chain(after.changed_since(before));
+    let names: BTreeSet<_> = changed.map(|(name, _)| name).collect();
     for name in names {
         let change = match (before.get(name), after.get(name)) {
             (None, _) => "created",
             (_, None) => "deleted",
-            (old, new) if old == new => continue,
             _ => "changed",
         };
         info!(user = %name.escape_ascii(), by = %by.escape_ascii(), "an ACL user {was} {change}");

@@ -72,7 +72,7 @@ async fn attempt(
     }
     let text = changed.encode();
     // No node would let anyone in whose users it cannot read.
-    if Users::decode(access.catalog, users.version, &text).as_ref() != Some(&changed) {
+    if users.decode_next(access.catalog, users.version, &text).as_ref() != Some(&changed) {
         return Err(Frame::error("ERR these rules cannot be stored; nothing was changed"));
     }
     let op = Op::SetSetting { name: SETTING, value: Some(&text), is_rule: true };

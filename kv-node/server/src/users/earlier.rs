@@ -19,7 +19,7 @@ impl EarlierUsers {
     pub(super) fn note_change(&self, before: &Users, now: &Users) {
         let mut all = self.0.lock();
         all.retain(|name, _| now.get(name).is_some());
-        for (name, _) in now.iter().filter(|(name, user)| before.get(name) != Some(user)) {
+        for (name, _) in now.changed_since(before) {
             all.insert(name.clone(), before.get(name).cloned().unwrap_or_else(User::new));
         }
     }

@@ -110,7 +110,7 @@ impl Access {
             if cluster.is_none() && Ownership::of(&view).is_some() {
                 return false;
             }
-            let newer = self.read_rules(&view, cluster.as_deref());
+            let newer = self.read_rules(known, &view, cluster.as_deref());
             self.earlier_users.note_change(known, &newer);
             *known = Arc::new(newer);
             self.rules.version.store(known.version.get(), Release);
@@ -135,13 +135,14 @@ impl Access {
         if view.rules() == known.version {
             return known;
         }
-        Arc::new(self.read_rules(view, self.replication.cluster_id().as_deref()))
+        Arc::new(self.read_rules(&known, view, self.replication.cluster_id().as_deref()))
     }
 
-    fn read_rules(&self, view: &ReadView, cluster: Option<&str>) -> Rules {
+    fn read_rules(&self, known: &Users, view: &ReadView, cluster: Option<&str>) -> Rules {
         let version = view.rules();
         let setting = view.setting(SETTING);
-        let users = setting.map_or(Some(Users::initial(version)), |text| Users::decode(self.catalog, version, text));
+        let users =
+            setting.map_or(Some(Users::initial(version)), |text| known.decode_next(self.catalog, version, text));
         let users = users.unwrap_or_else(|| {
             error!(
                 "the ACL users were written by a newer release, so this node refuses all clients: start the newer release"

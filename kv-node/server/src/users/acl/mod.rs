@@ -26,7 +26,7 @@ mod tests;
 mod text;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kv_store::Index;
@@ -53,8 +53,30 @@ pub struct Users {
     /// The entry that has set them. It is 0 until the first change: then everyone may do
     /// everything.
     pub(crate) version: Index,
-    all: BTreeMap<Bytes, Arc<User>>,
+    all: BTreeMap<Bytes, Arc<Listed>>,
 }
+
+/// A user with its line of the stored text, so that a change of another user need not write or
+/// parse that again.
+#[derive(Clone, Debug)]
+struct Listed {
+    user: User,
+    line: OnceLock<Box<[u8]>>,
+}
+
+impl Listed {
+    fn new(user: User) -> Arc<Listed> {
+        Arc::new(Listed { user, line: OnceLock::new() })
+    }
+}
+
+impl PartialEq for Listed {
+    fn eq(&self, other: &Listed) -> bool {
+        self.user == other.user
+    }
+}
+
+impl Eq for Listed {}
 
 /// A user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +98,7 @@ pub struct User {
 impl Default for Users {
     fn default() -> Users {
         let default = User { is_on: true, needs_no_password: true, selectors: vec![Selector::all()], ..User::new() };
-        Users { version: Index::ZERO, all: BTreeMap::from([(Bytes::from_static(DEFAULT_USER), Arc::new(default))]) }
+        Users { version: Index::ZERO, all: BTreeMap::from([(Bytes::from_static(DEFAULT_USER), Listed::new(default))]) }
     }
 }
 
@@ -92,7 +114,7 @@ impl Users {
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&User> {
-        self.all.get(name).map(|user| &**user)
+        self.all.get(name).map(|listed| &listed.user)
     }
 
     /// Whether there still is the user of this name who was added [`since`](User::since) then.
@@ -107,13 +129,25 @@ impl Users {
 
     /// All users, in the order of their names.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &User)> {
-        self.all.iter().map(|(name, user)| (name, &**user))
+        self.all.iter().map(|(name, listed)| (name, &listed.user))
+    }
+
+    /// The users that `before` lacks, or has in another form.
+    pub(crate) fn changed_since<'a>(&'a self, before: &'a Users) -> impl Iterator<Item = (&'a Bytes, &'a User)> {
+        let mut earlier = before.all.iter().peekable();
+        let changed = self.all.iter().filter(move |(name, listed)| {
+            while earlier.next_if(|(other, _)| other < name).is_some() {}
+            earlier.peek() != Some(&(*name, *listed))
+        });
+        changed.map(|(name, listed)| (name, &listed.user))
     }
 
     /// The user of this name, who is created if there is none.
     pub fn entry(&mut self, name: &[u8]) -> &mut User {
-        let new = || Arc::new(User { since: self.version, ..User::new() });
-        Arc::make_mut(self.all.entry(Bytes::copy_from_slice(name)).or_insert_with(new))
+        let new = || Listed::new(User { since: self.version, ..User::new() });
+        let listed = Arc::make_mut(self.all.entry(Bytes::copy_from_slice(name)).or_insert_with(new));
+        listed.line.take();
+        &mut listed.user
     }
 
     /// Returns whether there was such a user.

@@ -18,7 +18,7 @@ use kv_node_util::hex::{hex, parse_hash};
 use kv_store::Index;
 use thiserror::Error;
 
-use super::{Selector, User, Users, hash_of};
+use super::{Listed, Selector, User, Users, hash_of};
 use crate::command::spec::Catalog;
 
 const VERSION: &[u8] = b"1";
@@ -150,16 +150,33 @@ fn password_hash(text: &[u8]) -> Result<[u8; 32], RuleError> {
 impl Users {
     /// The text that the store keeps.
     pub fn encode(&self) -> Vec<u8> {
-        Lines(self.iter().map(|(name, user)| (name.clone(), (user.since, user.describe().into()))).collect()).encode()
+        let lines = self.all.iter().map(|(name, listed)| {
+            &**listed.line.get_or_init(|| write_line(name, listed.user.since, &listed.user.describe()).into())
+        });
+        join(lines)
     }
 
     /// The users of such a text, which the entry `version` has set. `None` if a newer release has
     /// written it.
     pub fn decode(catalog: &Catalog, version: Index, text: &[u8]) -> Option<Users> {
-        let user = |(name, (since, rules)): (Bytes, (Index, Bytes))| {
-            Some((name, Arc::new(User::described(catalog, since, &rules)?)))
+        Users::none(version).decode_next(catalog, version, text)
+    }
+
+    /// The same, but it parses only the lines that these users do not have.
+    pub(crate) fn decode_next(&self, catalog: &Catalog, version: Index, text: &[u8]) -> Option<Users> {
+        let mut known = self.all.iter().peekable();
+        let user = |line: &[u8]| {
+            let (name, since, rules) = read_line(line)?;
+            while known.next_if(|(other, _)| other[..] < *name).is_some() {}
+            if let Some((name, same)) =
+                known.next_if(|(_, other)| other.line.get().is_some_and(|other| **other == *line))
+            {
+                return Some((name.clone(), Arc::clone(same)));
+            }
+            let listed = Listed { user: User::described(catalog, since, rules)?, line: Box::<[u8]>::from(line).into() };
+            Some((Bytes::copy_from_slice(name), Arc::new(listed)))
         };
-        Some(Users { version, all: Lines::decode(text)?.0.into_iter().map(user).collect::<Option<_>>()? })
+        Some(Users { version, all: split(text)?.map(user).collect::<Option<_>>()? })
     }
 }
 
@@ -169,24 +186,39 @@ pub(crate) struct Lines(pub(crate) BTreeMap<Bytes, (Index, Bytes)>);
 
 impl Lines {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let line = |(name, (since, rules)): (&Bytes, &(Index, Bytes))| {
-            [b"user ", &name[..], format!(" {since} ").as_bytes(), rules].concat()
-        };
-        std::iter::once(VERSION.to_vec()).chain(self.0.iter().map(line)).collect::<Vec<_>>().join(&b'\n')
+        let lines: Vec<_> = self.0.iter().map(|(name, (since, rules))| write_line(name, *since, rules)).collect();
+        join(lines.iter().map(Vec::as_slice))
     }
 
     /// `None` if a newer release has written it.
     pub(crate) fn decode(text: &[u8]) -> Option<Lines> {
-        let mut lines = text.split(|byte| *byte == b'\n');
-        lines.next().filter(|version| *version == VERSION)?;
-        let user = |line: &[u8]| {
-            let (name, rest) = split_once(line.strip_prefix(b"user ")?)?;
-            let (since, rules) = split_once(rest)?;
-            let since = Index::new(std::str::from_utf8(since).ok()?.parse().ok()?);
+        let user = |line| {
+            let (name, since, rules) = read_line(line)?;
             Some((Bytes::copy_from_slice(name), (since, Bytes::copy_from_slice(rules))))
         };
-        lines.map(user).collect::<Option<_>>().map(Lines)
+        split(text)?.map(user).collect::<Option<_>>().map(Lines)
     }
+}
+
+fn join<'a>(lines: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    std::iter::once(VERSION).chain(lines).collect::<Vec<_>>().join(&b'\n')
+}
+
+/// The lines of the users. `None` if a newer release has written them.
+fn split(text: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    let mut lines = text.split(|byte| *byte == b'\n');
+    lines.next().filter(|version| *version == VERSION)?;
+    Some(lines)
+}
+
+fn write_line(name: &[u8], since: Index, rules: &[u8]) -> Vec<u8> {
+    [b"user ", name, format!(" {since} ").as_bytes(), rules].concat()
+}
+
+fn read_line(line: &[u8]) -> Option<(&[u8], Index, &[u8])> {
+    let (name, rest) = split_once(line.strip_prefix(b"user ")?)?;
+    let (since, rules) = split_once(rest)?;
+    Some((name, Index::new(std::str::from_utf8(since).ok()?.parse().ok()?), rules))
 }
 
 fn split_once(line: &[u8]) -> Option<(&[u8], &[u8])> {
