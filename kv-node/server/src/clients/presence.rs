@@ -60,6 +60,17 @@ struct Tables {
     version: u64,
     others: BTreeMap<NodeId, PeerCounts>,
     links: BTreeMap<NodeId, Sending>,
+    tallies: Tallies,
+}
+
+/// The results of [`Presence::count_names`] that still hold, with their prefixes.
+#[derive(Default)]
+struct Tallies(Vec<(Vec<Vec<u8>>, usize)>);
+
+impl Tallies {
+    fn note_change(&mut self, topic: &[u8]) {
+        self.0.retain(|(prefixes, _)| !prefixes.iter().any(|prefix| topic.starts_with(prefix)));
+    }
 }
 
 /// The counts received from a peer.
@@ -103,7 +114,8 @@ impl Presence {
     }
 
     fn change(&self, topic: &Bytes, by: i64) {
-        let Tables { own, version, links, .. } = &mut *self.0.tables.lock();
+        let Tables { own, version, links, tallies, .. } = &mut *self.0.tables.lock();
+        tallies.note_change(topic);
         set(own, topic.clone(), own.get(topic).unwrap_or(&0).saturating_add_signed(by));
         *version += 1;
         for link in links.values_mut().filter(|link| link.number > 0) {
@@ -126,9 +138,30 @@ impl Presence {
     /// that has it.
     pub(crate) fn visit(&self, prefix: &[u8], mut visit: impl FnMut(&Bytes, u64)) {
         for counts in self.0.tables.lock().all() {
-            let from = counts.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-            from.take_while(|(topic, _)| topic.starts_with(prefix)).for_each(|(topic, count)| visit(topic, *count));
+            with_prefix(counts, prefix).for_each(|(topic, count)| visit(topic, *count));
         }
+    }
+
+    /// The number of different names that follow any of these prefixes in a topic. Monitors poll
+    /// it, so it is counted again only after one of these topics has changed.
+    pub(crate) fn count_names(&self, prefixes: Vec<Vec<u8>>) -> usize {
+        let tables = &mut *self.0.tables.lock();
+        if let Some((_, count)) = tables.tallies.0.iter().find(|(counted, _)| *counted == prefixes) {
+            return *count;
+        }
+
+        let mut names = Vec::new();
+        for (counts, prefix) in tables.all().flat_map(|counts| prefixes.iter().map(move |prefix| (counts, prefix))) {
+            names.extend(with_prefix(counts, prefix).map(|(topic, _)| &topic[prefix.len()..]));
+        }
+        // This sort merges the runs that are in order already.
+        names.sort();
+        names.dedup();
+        let count = names.len();
+
+        tables.tallies.0.retain(|(counted, _)| counted.first() != prefixes.first());
+        tables.tallies.0.push((prefixes, count));
+        count
     }
 
     /// The counts on other nodes of the topics from `from` on and before `to`. It may stop once it
@@ -182,18 +215,26 @@ impl Presence {
         let [node, run, number] = [(); 3].map(|()| call.try_get_u64_le().ok());
         let node = NodeId::new(node?);
         let last = (run?, number?);
-        let others = &mut self.0.tables.lock().others;
+        let Tables { others, tallies, .. } = &mut *self.0.tables.lock();
+        // A call that is refused drops the peer's counts, so the tallies return only at the end.
+        let mut unchanged = std::mem::take(tallies);
         let follows = |heard: &PeerCounts| last.1.checked_sub(1).is_some_and(|before| heard.last == (last.0, before));
         let mut counts = match others.remove(&node) {
             Some(heard) if follows(&heard) => heard.counts,
-            _ if last.1 == 0 => Counts::new(),
+            _ if last.1 == 0 => {
+                unchanged.0.clear();
+                Counts::new()
+            }
             _ => return None,
         };
         while !call.is_empty() {
             let count = call.try_get_u64_le().ok()?;
             let length = call.try_get_u32_le().ok()?;
-            set(&mut counts, Bytes::copy_from_slice(call.split_off(..length as usize)?), count);
+            let topic = call.split_off(..length as usize)?;
+            unchanged.note_change(topic);
+            set(&mut counts, Bytes::copy_from_slice(topic), count);
         }
+        *tallies = unchanged;
         others.insert(node, PeerCounts { counts, last, at: Instant::now() });
         Some(())
     }
@@ -212,7 +253,11 @@ impl Presence {
             let peers: BTreeSet<_> =
                 replication.backend.status().peers.iter().filter(|peer| peer.connected).map(|peer| peer.id).collect();
             let tables = &mut *self.0.tables.lock();
+            let heard_count = tables.others.len();
             tables.others.retain(|peer, heard| peers.contains(peer) && heard.at.elapsed() < SILENCE_MAX);
+            if tables.others.len() < heard_count {
+                tables.tallies.0.clear();
+            }
             for peer in peers {
                 tables.links.entry(peer).or_insert_with(|| {
                     links.push(self.tell(replication, peer));
@@ -308,6 +353,11 @@ impl Tables {
     }
 }
 
+fn with_prefix<'a>(counts: &'a Counts, prefix: &'a [u8]) -> impl Iterator<Item = (&'a Bytes, &'a u64)> {
+    let from = counts.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+    from.take_while(move |(topic, _)| topic.starts_with(prefix))
+}
+
 fn set(counts: &mut Counts, topic: Bytes, count: u64) {
     if count == 0 {
         counts.remove(&topic)
@@ -323,6 +373,20 @@ mod tests {
     fn call(run: u64, number: u64, count: u64) -> Vec<u8> {
         let numbers = [2, run, number, count].map(u64::to_le_bytes).concat();
         [&numbers[..], &1u32.to_le_bytes(), b"t"].concat()
+    }
+
+    #[tokio::test]
+    async fn a_count_of_names_follows_every_change() {
+        let presence = Presence::default();
+        let count = || presence.count_names(vec![b"t".to_vec(), b"u".to_vec()]);
+        let own = ["ta", "ua", "ub", "v"].map(|topic| presence.add(topic.into()));
+        assert_eq!(count(), 2);
+        for (run, number, subscribers_count, expected) in [(7, 0, 1, 3), (7, 1, 0, 2), (7, 2, 4, 3), (8, 5, 1, 2)] {
+            presence.answer_call(&call(run, number, subscribers_count));
+            assert_eq!(count(), expected, "call {number} of run {run}");
+        }
+        drop(own);
+        assert_eq!(count(), 0);
     }
 
     #[tokio::test]

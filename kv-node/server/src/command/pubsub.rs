@@ -174,7 +174,8 @@ pub(super) const COMMANDS: &[Command] = &[
                 resuming: Some(Resuming::Alone),
                 summary: "Returns the number of distinct patterns that have subscribers.",
                 run: |client, _| {
-                    let count = if reports_counts(client) { subscribed_names(client, Kind::Pattern).len() } else { 0 };
+                    let count =
+                        if reports_counts(client) { client.node.pubsub.subscribed_count(Kind::Pattern) } else { 0 };
                     Ok(Action::Reply(Frame::count(count)))
                 },
                 ..PUBSUB

@@ -248,12 +248,16 @@ impl Subscribers {
 
     /// The topics of all patterns, each once.
     fn patterns(&self) -> impl Iterator<Item = &Bytes> {
-        let after = |topic: Bytes, id| {
-            self.0.range((Bound::Excluded((topic, id)), Bound::Unbounded)).next().map(|((topic, _), _)| topic)
-        };
-        let first = after(Bytes::from_static(&[Kind::Pattern as u8]), 0);
-        std::iter::successors(first, move |topic| after((*topic).clone(), u64::MAX))
-            .take_while(|topic| topic[0] == Kind::Pattern as u8)
+        let after = |topic: Bytes, id| self.0.range((Bound::Excluded((topic, id)), Bound::Unbounded)).peekable();
+        let mut rest = after(Bytes::from_static(&[Kind::Pattern as u8]), 0);
+        std::iter::from_fn(move || {
+            let ((topic, _), _) = rest.next().filter(|((topic, _), _)| topic[0] == Kind::Pattern as u8)?;
+            // A seek costs many steps, so it only skips further subscribers.
+            if rest.peek().is_some_and(|((next, _), _)| next == topic) {
+                rest = after(topic.clone(), u64::MAX);
+            }
+            Some(topic)
+        })
     }
 
     /// Gives what an entry has sent to all whom it concerns.
@@ -328,6 +332,12 @@ impl PubSub {
         for prefix in [Some(&own[..]), self.proxied_topic(&own).as_deref()].into_iter().flatten() {
             self.presence.visit(prefix, |topic, count| visit(&topic[prefix.len()..], count));
         }
+    }
+
+    /// The number of names of a kind that have subscribers.
+    pub(crate) fn subscribed_count(&self, kind: Kind) -> usize {
+        let own = [kind as u8];
+        self.presence.count_names([own.to_vec()].into_iter().chain(self.proxied_topic(&own)).collect())
     }
 
     /// `None` if no subscriber is behind a proxy.

@@ -163,6 +163,13 @@ impl<'a> StreamRef<'a> {
         records.map(|(name, value)| Consumer::decode(name, value).expect(VALID))
     }
 
+    /// The number of [`consumers`](StreamRef::consumers) of a group that clients see, in O(log n).
+    pub fn consumers_count(self, group: &[u8]) -> u64 {
+        let prefix = stream_records::consumers_prefix(group);
+        let has_nobody = self.consumer(group, Consumer::NOBODY.name) == Some(Consumer::NOBODY);
+        self.rank(&end_of(&prefix)) - self.rank(&prefix) - u64::from(has_nobody)
+    }
+
     fn consumer<'n>(self, group: &[u8], name: &'n [u8]) -> Option<Consumer<'n>> {
         Consumer::decode(name, self.record(&stream_records::consumer_key(group, name))?)
     }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
 use kv_node_lua::{Declaration, Library};
-use kv_store::{Op, PutManyCondition, ReadView, Space};
+use kv_store::{Op, PutManyCondition, ReadView, Space, end_of_prefix};
 
 use crate::command::Action;
 use crate::command::spec::CommandError;
@@ -57,7 +57,8 @@ impl Libraries {
 
     /// The number of libraries, and that of functions.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        (self.0.prefix(LIBRARY_PREFIX).count(), self.0.prefix(FUNCTION_PREFIX).count())
+        let count = |prefix: &[u8]| self.0.range_digest(prefix, end_of_prefix(prefix).as_deref()).count as usize;
+        (count(LIBRARY_PREFIX), count(FUNCTION_PREFIX))
     }
 
     /// The size of their sources.

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -49,6 +49,9 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 /// The modules of Redis whose commands are built in, with the versions that they follow. Libraries
 /// and tools use these commands only if the server lists the module.
 pub(super) const MODULES: [(&str, i64); 2] = [("ReJSON", 80800), ("search", 80000)];
+
+/// Asking the system takes longer than the rest of its section. Redis asks once too.
+static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(|| machine_bytes().unwrap_or(0));
 
 /// What the sections are made from.
 struct Facts<'a> {
@@ -184,7 +187,7 @@ fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     field(text, "mem_fragmentation_bytes", usage.uncounted_bytes());
     field(text, "mem_clients_normal", node.buffers.bytes());
     field(text, "mem_allocator", "mimalloc");
-    let system_bytes = machine_bytes().unwrap_or(0);
+    let system_bytes = *MACHINE_BYTES;
     field(text, "total_system_memory", system_bytes);
     field(text, "total_system_memory_human", for_humans(system_bytes));
     let counts = node.backend.with_state(|view| Libraries::of(view).counts());
@@ -250,9 +253,7 @@ fn stats(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
         ("pubsub_patterns", Kind::Pattern),
         ("pubsubshard_channels", Kind::ShardChannel),
     ] {
-        let mut topics = BTreeSet::new();
-        node.pubsub.visit_subscribed(kind, |name, _| _ = topics.insert(name.to_vec()));
-        field(text, name, topics.len());
+        field(text, name, node.pubsub.subscribed_count(kind));
     }
     let (keys_count, items_count, prefixes_count) = node.pubsub.listeners.lock().caches.counts();
     field(text, "tracking_total_keys", keys_count);

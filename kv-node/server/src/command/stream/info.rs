@@ -182,7 +182,7 @@ fn groups(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         array(stream.groups(), |group| {
             Frame::map([
                 ("name", bulk(group.name)),
-                ("consumers", Frame::count(consumers_of(stream, group.name).count())),
+                ("consumers", Frame::count(stream.consumers_count(group.name))),
                 ("pending", Frame::count(stream.pending_count(group.name, None))),
                 ("last-delivered-id", id_frame(group.last_delivered)),
                 ("entries-read", known(group.read_count)),
