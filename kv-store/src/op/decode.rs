@@ -10,6 +10,7 @@ use super::limits::check_ranges;
 use crate::base::decimal::Decimal;
 use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::fields::{Source, read_bytes, read_key, read_many, read_value, some};
+use crate::base::kind::Kind;
 use crate::base::limits::{self, FORMAT_VERSION, OP_BYTES_MAX, OpError};
 use crate::base::space::Space;
 use crate::base::version::Version;
@@ -101,6 +102,7 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
         TAG_SET_EXPIRY => read_set_expiry(reader)?,
         TAG_COPY | TAG_COPY_TO_SPACE => read_copy(reader, tag)?,
         TAG_GET_ELEMENTS => Op::GetElements { key: read_key(reader)? },
+        TAG_GET_LENGTH => Op::GetLength { kind: some(reader.u8().and_then(Kind::of_byte))?, key: read_key(reader)? },
         TAG_REBUILD => read_rebuild(reader)?,
         TAG_GET => Op::Get { key: read_key(reader)? },
         TAG_GET_RANGE => {

@@ -155,6 +155,7 @@ impl<'a> Op<'a> {
             Op::Part { .. }
             | Op::Get { .. }
             | Op::GetElements { .. }
+            | Op::GetLength { .. }
             | Op::GetRange { .. }
             | Op::Scan { .. }
             | Op::Clock => {}
@@ -182,6 +183,7 @@ impl<'a> Op<'a> {
             Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Transaction { .. } | Op::Collection { .. } => false,
             Op::Get { .. }
             | Op::GetElements { .. }
+            | Op::GetLength { .. }
             | Op::GetRange { .. }
             | Op::Scan { .. }
             | Op::Clock
@@ -216,22 +218,10 @@ impl<'a> Op<'a> {
             | Op::ExpireIn { .. }
             | Op::Get { .. }
             | Op::GetElements { .. }
+            | Op::GetLength { .. }
             | Op::GetRange { .. }
             | Op::Clock => false,
             Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::Evict { .. } => false,
-        }
-    }
-
-    /// At most how many separate places of large collections the op changes. While a collection is
-    /// [shared](Op::GetElements), each of them costs a copy of a few kilobytes.
-    pub(crate) fn scattered_count(&self) -> u64 {
-        match self {
-            Op::Collection { op, .. } => op.reach().scattered_count.saturating_add(self.listed_keys() as u64),
-            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.scattered_count(),
-            Op::Transaction { then, otherwise, .. } => {
-                then.iter().chain(otherwise).map(Op::scattered_count).fold(0, u64::saturating_add)
-            }
-            _ => 0,
         }
     }
 
@@ -261,7 +251,8 @@ impl<'a> Op<'a> {
             Op::SetDeadline { .. } | Op::Publish { .. } | Op::Evict { .. } => false,
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
             Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
-            Op::Get { .. } | Op::GetElements { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
+            Op::Get { .. } | Op::GetElements { .. } | Op::GetLength { .. } | Op::GetRange { .. } => false,
+            Op::Scan { .. } | Op::Clock => false,
             Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::SetMemoryLimit { .. } => false,
             Op::SetSetting { .. } | Op::ExpireIn { after_ms: ..=0, .. } => false,
         }

@@ -46,6 +46,7 @@
 //! GetElements      := tag 33  bytes(key)
 //! Rebuild          := tag 34  flags:u8  bytes(key)  many(body)
 //!                       flags: bits 0-1 origin: Restore, Sort, GeoSearch, GeoRadius    bit 2 if absent
+//! GetLength        := tag 35  kind:u8 (as in `Kind`)  bytes(key)
 //!
 //! step             := flags:u8  bits:u8  offset:varint  [number:signed]
 //!                       flags: bits 0-1 change: None, Set, Add    bits 2-3 overflow: Wrap, Saturate, Fail
@@ -109,6 +110,7 @@ pub(super) const TAG_EVICT: u8 = 31;
 pub(super) const TAG_PART: u8 = 32;
 pub(super) const TAG_GET_ELEMENTS: u8 = 33;
 pub(super) const TAG_REBUILD: u8 = 34;
+pub(super) const TAG_GET_LENGTH: u8 = 35;
 
 /// The bits of `Put` that say what it does to the expiry time, and their value for `Expiry::In`.
 pub(super) const EXPIRY_BITS: u8 = 0b11 << 3;
@@ -229,6 +231,7 @@ impl Op<'_> {
             Op::Part { .. } => TAG_PART,
             Op::GetElements { .. } => TAG_GET_ELEMENTS,
             Op::Rebuild { .. } => TAG_REBUILD,
+            Op::GetLength { .. } => TAG_GET_LENGTH,
         }
     }
 
@@ -242,6 +245,7 @@ impl Op<'_> {
             Op::Delete { keys } => out.many(keys, |out, key| out.bytes(key)),
             Op::Evict { keys } => out.many(keys, |out, (key, version)| version.write(out.key(key))),
             Op::Take { key } | Op::Get { key } | Op::GetElements { key } => out.bytes(key),
+            Op::GetLength { key, kind } => out.byte(*kind as u8).bytes(key),
             Op::Rebuild { key, origin, if_absent, ops } => {
                 out.byte(*origin as u8 | flag(2, *if_absent)).key(key).many(ops, |out, op| op.write(out))
             }

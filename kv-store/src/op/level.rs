@@ -10,7 +10,7 @@
 //! | 6 | 0.1.4 | JSON documents; `HashFunction::Highway`; `ConditionalOp`; `StreamOp::AddAnew` and `RestoreDeduplication`; `StreamOp::Deduplicate` in a `Rebuild`; Redis' hash for automatic idempotency keys; eviction that leaves the keys of leases and locks; reserved memory |
 //! | 7 | 0.1.5 | no op, and no other effect: it tells a server that all nodes understand its newer keys in the system space |
 //! | 8 | 0.1.6 | `Failure::Strict`; `Requirement::Part`; a hash of up to 128 short fields stays packed, and so in order, beyond 2 KiB |
-//! | 9 | 0.1.7 | `Failure::StrictOnParts`; the command with which the clock steps; a hash of up to 512 short fields stays packed |
+//! | 9 | 0.1.7 | `Failure::StrictOnParts`; `GetLength`; a `Rebuild` joins its first additions; the command with which the clock steps; a hash of up to 512 short fields stays packed |
 
 use super::Op;
 use super::condition::{Failure, Target};
@@ -39,6 +39,7 @@ impl Op<'_> {
             Op::Rebuild { ops, .. } if ops.iter().any(Op::sets_deduplication) => 6,
             Op::Rebuild { ops, .. } | Op::Part { ops, .. } => ops.iter().map(Op::level).fold(5, u16::max),
             Op::GetElements { .. } => 5,
+            Op::GetLength { .. } => 9,
             Op::Collection { op, .. } => op.level(),
             Op::InSpace { op, .. } => op.level().max(4),
             Op::ClearAll | Op::SwapSpaces { .. } | Op::CopyToSpace { .. } => 4,

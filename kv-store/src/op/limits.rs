@@ -47,6 +47,7 @@ impl Op<'_> {
             | Op::ExpireIn { key, .. }
             | Op::Get { key }
             | Op::GetElements { key }
+            | Op::GetLength { key, .. }
             | Op::GetRange { key, .. } => check_key(key.len()),
             Op::DeleteRange { from, to } | Op::Scan { from, to, .. } => {
                 check_key(from.len())?;

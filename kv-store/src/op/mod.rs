@@ -21,6 +21,7 @@ mod name;
 pub(crate) mod peek;
 pub(crate) mod prefetch;
 pub(crate) mod prepare;
+mod scattering;
 mod strict;
 
 use kv_wal::Index;
@@ -29,6 +30,7 @@ use self::collection::CollectionOp;
 use self::condition::{Compare, Failure, Origin};
 use crate::base::decimal::Decimal;
 use crate::base::expiry::{Expiry, ExpiryCondition};
+use crate::base::kind::Kind;
 use crate::base::space::Space;
 use crate::types::string::bit_field::{BitOperator, BitStep};
 use crate::types::string::put::{Condition, PutManyCondition};
@@ -274,6 +276,16 @@ pub enum Op<'a> {
     GetElements {
         /// The key.
         key: &'a [u8],
+    },
+    /// Reads the length of a value at this position in the log (Redis: STRLEN, ZCARD and their
+    /// like). Its outcome shares nothing with the store, so the next write copies nothing. Outcome
+    /// `Length`, `Value` without one if the key is absent, or `WrongType`. Since
+    /// [level 9](Op#levels).
+    GetLength {
+        /// The key.
+        key: &'a [u8],
+        /// The type that the value must have. A JSON document has no length.
+        kind: Kind,
     },
     /// Replaces a key, whatever its type, by the value that several ops build (Redis: RESTORE, and
     /// the commands that store a result). They take effect together or not at all, and are reported

@@ -7,6 +7,7 @@ use super::collection::CollectionOp;
 use super::decode::read_space;
 use super::format::*;
 use crate::base::fields::{Source, read_key};
+use crate::base::kind::Kind;
 use crate::base::space::Space;
 use crate::base::wire::Reader;
 
@@ -62,6 +63,7 @@ impl Op<'_> {
             TAG_PUT | TAG_DELETE | TAG_SET_EXPIRY | TAG_EXPIRE_IN | TAG_COPY | TAG_COPY_TO_SPACE | TAG_COMBINE_BITS => {
                 1
             }
+            TAG_GET_LENGTH => 1,
             TAG_PUT_MANY | TAG_PUT_MANY_UNTIL => 2,
             _ => return None,
         };
@@ -85,8 +87,14 @@ impl Op<'_> {
 }
 
 /// A number for the kind of an encoded op, in any space. All ops on collections have the same one.
+/// A read of a length has that of the op which stands for it below level 9.
 pub fn kind_of_op(encoded: &[u8]) -> u8 {
-    unwrapped(encoded).map_or(u8::MAX, |(_, tag, _)| tag)
+    let Some((_, tag, mut fields)) = unwrapped(encoded) else { return u8::MAX };
+    match tag {
+        TAG_GET_LENGTH if fields.u8() == Some(Kind::String as u8) => TAG_GET,
+        TAG_GET_LENGTH => TAG_GET_ELEMENTS,
+        _ => tag,
+    }
 }
 
 /// The space, the tag and the fields of the op within `UnderRules` and `InSpace`.

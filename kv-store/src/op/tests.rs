@@ -302,6 +302,20 @@ fn golden_bytes_of_spaces_and_bits() {
 }
 
 #[test]
+fn golden_bytes_of_a_read_of_a_length() {
+    let length = |kind| Op::GetLength { key: b"k", kind };
+    check_golden(9, &[(length(crate::Kind::String), b"\x23\x00\x01k"), (length(crate::Kind::Hash), b"\x23\x01\x01k")]);
+    assert_eq!(Op::decode(b"\x02\x23\x3f\x01k"), Err(OpError::Malformed));
+
+    assert_eq!(Op::first_key_of(b"\x02\x23\x01\x01k"), Some(&b"k"[..]));
+
+    // A proxy's request keeps its shape when the level rises.
+    let kind_of = |op: Op<'_>| super::peek::kind_of_op(&op.encode().unwrap());
+    assert_eq!(kind_of(length(crate::Kind::String)), kind_of(Op::Get { key: b"k" }));
+    assert_eq!(kind_of(length(crate::Kind::Stream)), kind_of(Op::GetElements { key: b"k" }));
+}
+
+#[test]
 fn golden_bytes_of_logged_reads_rebuilds_and_hyperloglogs() {
     let rebuild = |ops| Op::Rebuild { key: b"k", origin: Origin::GeoSearch, if_absent: true, ops };
     let add = |key| SetOp::Add { members: vec![b"m"] }.on(key);
@@ -491,7 +505,7 @@ fn first_key<'a>(op: &Op<'a>) -> Option<&'a [u8]> {
         Op::PutMany { pairs, .. } | Op::PutManyUntil { pairs, .. } => pairs.first().map(|(key, _)| *key),
         Op::UnderRules { op, .. } | Op::InSpace { space: Space::ZERO, op } => first_key(op),
         Op::ChangeBits { key, .. } | Op::CombineBits { key, .. } | Op::CopyToSpace { from: key, .. } => Some(key),
-        Op::Collection { key, .. } | Op::GetElements { key } => Some(key),
+        Op::Collection { key, .. } | Op::GetElements { key } | Op::GetLength { key, .. } => Some(key),
         Op::Rebuild { .. } => None,
         Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } | Op::Publish { .. } => None,
         Op::DeleteRange { .. } | Op::Scan { .. } | Op::Clear | Op::Clock | Op::Transaction { .. } => None,

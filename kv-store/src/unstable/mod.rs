@@ -26,6 +26,7 @@ pub use crate::op::effects::{Effect, NewExpiry, has_absolute_time};
 pub use crate::op::format::{UNDER_RULES_BYTES_MAX, write_under};
 pub use crate::op::peek::kind_of_op;
 pub use crate::storage::tree::{ChangedKey, Excerpt, KeyShape};
+pub use crate::types::generic::reads::length_of;
 pub use crate::types::parking::Parked;
 pub use crate::types::stream::STREAM_NAME_BYTES_MAX;
 

@@ -6,7 +6,7 @@ use super::Effect;
 use super::json::{JsonPiece, PathRef, Step};
 use crate::values::json::JsonRef;
 use crate::values::stream::Consumer;
-use crate::{Index, Op, Outcome, Space};
+use crate::{Index, Op, Outcome, ReadView, Space};
 
 pub trait OpExt<'a> {
     fn change_ttls(&mut self, change: &mut dyn FnMut(u64) -> u64) -> bool;
@@ -17,9 +17,10 @@ pub trait OpExt<'a> {
     fn level_of(encoded: &[u8]) -> u16;
     fn may_be_slow(encoded: &[u8]) -> bool;
     fn may_combine(encoded: &[u8]) -> bool;
+    fn moves_elements(&self) -> bool;
     fn pin(&mut self, outcome: &Outcome, clock_ms: u64) -> bool;
     fn postpone_deliveries(&mut self, clock_ms: u64, delay: &mut dyn FnMut() -> u64) -> bool;
-    fn scattered_count(&self) -> u64;
+    fn scattered_count(&self, state: Option<&ReadView>) -> u64;
     fn under_rules(self, rules: Index) -> Op<'a>;
 }
 
@@ -57,6 +58,10 @@ impl<'a> OpExt<'a> for Op<'a> {
         Op::may_combine(encoded)
     }
     #[inline]
+    fn moves_elements(&self) -> bool {
+        Op::moves_elements(self)
+    }
+    #[inline]
     fn pin(&mut self, outcome: &Outcome, clock_ms: u64) -> bool {
         Op::pin(self, outcome, clock_ms)
     }
@@ -65,8 +70,8 @@ impl<'a> OpExt<'a> for Op<'a> {
         Op::postpone_deliveries(self, clock_ms, delay)
     }
     #[inline]
-    fn scattered_count(&self) -> u64 {
-        Op::scattered_count(self)
+    fn scattered_count(&self, state: Option<&ReadView>) -> u64 {
+        Op::scattered_count(self, state)
     }
     #[inline]
     fn under_rules(self, rules: Index) -> Op<'a> {

@@ -23,7 +23,7 @@ use kv_node_resp::Frame;
 use kv_store::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kv_store::unstable::OpExt;
 use kv_store::values::Origin;
-use kv_store::{Op, Outcome, Space, StoredValueRef};
+use kv_store::{Kind, Op, Outcome, Space, StoredValueRef};
 
 use super::pubsub::Subscribed;
 use super::read::CountedView;
@@ -262,6 +262,11 @@ impl Action {
     ) -> Action {
         let key = key.clone();
         Action::Read(Read::typed(1, move |view| view.string(&key).map(run)))
+    }
+
+    /// Reads the length of a key's value, which must have this type.
+    pub(super) fn read_length(client: &Client, key: &Bytes, kind: Kind) -> Result<Action, CommandError> {
+        Ok(Action::Read(Read::of_length(key.clone(), kind, &client.node)))
     }
 
     /// Reads up to so many keys.

@@ -25,6 +25,7 @@ mod read_only;
 mod scripting;
 pub(crate) mod search;
 mod server;
+mod shared_collections;
 pub(crate) mod slots;
 pub(crate) mod spec;
 mod stream;
@@ -61,8 +62,9 @@ pub(crate) use self::pubsub::{
     Subscribed, ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen, may_subscribe,
     publish_subscriptions, restore_subscriptions,
 };
-pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read, SharedCollections};
+pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read};
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
+pub(crate) use self::shared_collections::SharedCollections;
 pub use self::table::catalog;
 pub(crate) use self::transaction::{Executed, TransactionStep, not_allowed};
 pub(crate) use kv_node_util::memory::process_memory_bytes;

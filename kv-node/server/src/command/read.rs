@@ -15,7 +15,7 @@ use kv_node_resp::{Frame, FrameExt};
 use kv_node_search::{Question, aliases, catalog};
 use kv_node_util::blocking::block;
 use kv_store::transactions::Failure;
-use kv_store::unstable::{OpExt, ReadViewExt};
+use kv_store::unstable::{ReadViewExt, length_of};
 use kv_store::{Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
 
 use crate::command::spec::Request;
@@ -177,6 +177,8 @@ enum Extent {
     /// A range of bytes of the values, as in `GETRANGE`. An op that reads it holds no large value,
     /// which the next write would have to copy.
     Part(i64, i64),
+    /// The length of a value of this type.
+    Length(Kind),
     /// The elements of collections.
     Elements,
     /// The read needs more than the keys that its request names.
@@ -218,6 +220,16 @@ impl Read {
         Read { extent: Extent::Part(first, last), ..read }
     }
 
+    /// A read of the length of one value.
+    pub(super) fn of_length(key: Bytes, kind: Kind, node: &Node) -> Read {
+        let extent = match kind {
+            _ if node.replication.is_upgraded() => Extent::Length(kind),
+            Kind::String => Extent::Values,
+            _ => Extent::Elements,
+        };
+        Read { extent, ..Read::typed(1, move |view| length_of(view.get(&key), kind).map(Frame::count)) }
+    }
+
     /// A read that looks at no value.
     pub(super) fn without_values(self) -> Read {
         Read { extent: Extent::Part(1, 0), ..self }
@@ -242,9 +254,9 @@ impl Read {
         self.fixed_cost().unwrap_or_else(|| node.backend.with_state(|state| self.cost_in(state)))
     }
 
-    /// Whether it needs no more than strings, so that its reply shares its memory with the store.
+    /// Whether it needs no more than strings or a length, so that it copies no elements.
     pub(crate) fn is_on_strings(&self) -> bool {
-        matches!(self.extent, Extent::Values | Extent::Part(..))
+        matches!(self.extent, Extent::Values | Extent::Part(..) | Extent::Length(_))
     }
 
     /// Whether it can be a [`LoggedRead`], if its request names its keys.
@@ -287,6 +299,7 @@ impl Read {
     fn ops<'a>(&self, keys: &'a [Bytes]) -> impl Iterator<Item = Op<'a>> {
         let get = |key| match self.extent {
             Extent::Part(first, last) => Op::GetRange { key, first, last },
+            Extent::Length(kind) => Op::GetLength { key, kind },
             Extent::Values => Op::Get { key },
             Extent::Elements | Extent::State | Extent::Index => Op::GetElements { key },
         };
@@ -298,6 +311,7 @@ impl Read {
     pub(crate) fn logged_bytes(&self, keys: &[Bytes], state: &ReadView) -> u64 {
         let bytes_of = |stored: StoredValueRef<'_>| match self.extent {
             Extent::Part(first, last) => stored.part(first, last).value.len() as u64,
+            Extent::Length(_) => 0,
             Extent::Values => stored.value.len() as u64,
             Extent::Elements | Extent::State | Extent::Index => stored.size_bytes(),
         };
@@ -353,7 +367,9 @@ impl LoggedRead {
     pub(crate) fn reply(self, outcome: Outcome, node: &Node) -> Frame {
         match outcome {
             Outcome::Transaction { outcomes, .. } => self.reply_from(&mut outcomes.into_iter(), node, 0),
-            Outcome::Value(_) | Outcome::Integer(_) => self.reply_from(&mut std::iter::once(outcome), node, 0),
+            Outcome::Value(_) | Outcome::Length(_) | Outcome::Integer(_) => {
+                self.reply_from(&mut std::iter::once(outcome), node, 0)
+            }
             refused => reply_to_write(refused),
         }
     }
@@ -369,6 +385,11 @@ impl LoggedRead {
         let mut pairs = Vec::with_capacity(self.keys.len());
         for key in &self.keys {
             match outcomes.next() {
+                // The outcome decides, because a proxy's request may have run at another level.
+                Some(Outcome::Length(length)) => {
+                    node.counters.lookups.found.fetch_add(1, Relaxed);
+                    return Frame::count(length);
+                }
                 Some(Outcome::Value(stored)) => pairs.extend(stored.map(|stored| (key.clone(), stored))),
                 refused => return reply_to_write(refused.unwrap_or(Outcome::Invalid)),
             }
@@ -392,50 +413,6 @@ impl LoggedRead {
         let is_long = self.read.cost.of(&state, Space::ZERO) > QUICK_COST_MAX && !self.read.is_on_strings();
         let run = || (self.read.run)(&view);
         if is_long { block(run) } else { run() }
-    }
-}
-
-/// Bounds the memory that logged reads of collections keep until their replies are made. While a
-/// collection is shared, each write copies the parts of it that it changes.
-#[derive(Default)]
-pub(crate) struct SharedCollections {
-    /// About how many leaves of trees may be copied.
-    copies_count: u64,
-}
-
-impl SharedCollections {
-    /// About 64 MiB.
-    const COPIES_COUNT_MAX: u64 = 1 << 15;
-    /// What a write copies on its way to an element.
-    const PATH_COUNT: u64 = 8;
-    const LEAF_BYTES: usize = 2048;
-
-    pub(crate) fn add_read(&mut self, read: &Read, keys_count: usize) {
-        if !read.is_on_strings() {
-            self.copies_count += SharedCollections::PATH_COUNT * keys_count as u64;
-        }
-    }
-
-    /// An op that may rewrite a whole collection takes a quarter of the limit. Each costs at most
-    /// one copy of that collection.
-    pub(crate) fn add_write(&mut self, op: &[u8]) {
-        if self.copies_count > 0 {
-            let scattered_count = Op::decode(op).map_or(0, |op| op.scattered_count());
-            self.copies_count += scattered_count.min(SharedCollections::COPIES_COUNT_MAX / 4)
-                + (op.len() / SharedCollections::LEAF_BYTES) as u64;
-        }
-    }
-
-    /// A write with logged reads of its own counts like them.
-    pub(crate) fn add_transaction(&mut self, op: &[u8]) {
-        // Its length stands for the number of its reads.
-        self.copies_count +=
-            SharedCollections::PATH_COUNT.max(op.len() as u64).min(SharedCollections::COPIES_COUNT_MAX);
-        self.add_write(op);
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.copies_count > SharedCollections::COPIES_COUNT_MAX
     }
 }
 

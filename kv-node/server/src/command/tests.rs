@@ -25,6 +25,7 @@ mod scripts;
 mod search;
 mod server;
 mod strings;
+mod submissions;
 mod transactions;
 mod user_databases;
 mod users;

@@ -19,7 +19,8 @@ use kv_store::{Index, Op, Outcome, Space};
 
 use super::action::SessionAction;
 use super::pubsub::Subscribed;
-use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, SharedCollections, TOO_MANY_ELEMENTS};
+use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, TOO_MANY_ELEMENTS};
+use super::shared_collections::SharedCollections;
 use super::table::Command;
 use super::{Action, catalog, dispatch};
 use crate::clients::crowd::{TURN_COMMANDS_MAX, takes_turns};
@@ -275,7 +276,7 @@ fn measure_elements(parts: &[(Space, Part)], effects: &Effects, node: &Node) -> 
     let mut reply_bytes = 0u64;
     for (_, part) in parts {
         match part {
-            Part::Write(write) => sharing.add_write(&write.op),
+            Part::Write(write) => sharing.add_write(&write.op, node),
             Part::Read(LoggedRead { read, .. }) if !read.can_be_logged() => return Err(NotLoggable),
             Part::Read(LoggedRead { read, keys }) if !read.is_on_strings() => {
                 sharing.add_read(read, keys.len());

@@ -1,6 +1,6 @@
 //! Whether the cluster has this release's feature level, or still the previous one's.
 //!
-//! No command makes an op of the newest level, so all of them work during a rolling upgrade.
+//! No command needs an op of the newest level, so all of them work during a rolling upgrade.
 
 use std::sync::atomic::Ordering::Relaxed;
 

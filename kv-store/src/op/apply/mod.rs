@@ -169,6 +169,7 @@ impl Applying<'_> {
             }
             Op::Get { key } => self.get(key),
             Op::GetElements { key } => self.get_elements(key),
+            Op::GetLength { key, kind } => self.get_length(key, *kind),
             Op::Rebuild { key, origin, if_absent, ops } => self.rebuild(key, *origin, *if_absent, ops),
             Op::GetRange { key, first, last } => self.get_range(key, *first, *last),
             Op::Scan { from, to, limit } => self.scan(from, *to, *limit),

@@ -2,6 +2,6 @@
 
 mod copy;
 mod expiry;
-mod reads;
+pub(crate) mod reads;
 mod remove;
 pub(crate) mod spaces;

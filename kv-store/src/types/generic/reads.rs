@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 
-use crate::base::kind::Kind;
+use crate::base::kind::{Kind, WrongType};
 use crate::base::limits::{OUTCOME_BYTES_MAX, SCAN_KEYS_MAX};
 use crate::keyspace::applying::{Applying, OUTCOME_HEADER_BYTES_MAX};
 use crate::outcome::{self, Outcome};
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
 use crate::storage::large::flat;
+use crate::storage::value::StoredValueRef;
+use crate::types::hash::HashRef;
+use crate::types::stream::StreamRef;
 
 /// A large collection counts as copied within these bounds, whatever its layout. They are part of
 /// the state machine.
@@ -22,6 +25,23 @@ const _: () = {
         at += 1;
     }
 };
+
+/// The number of bytes of a string, or of the elements of a collection. An absent key has none.
+///
+/// # Errors
+///
+/// The value has another type than `kind`, or is a JSON document.
+pub fn length_of(stored: Option<StoredValueRef<'_>>, kind: Kind) -> Result<u64, WrongType> {
+    let Some(present) = stored else { return Ok(0) };
+    match kind {
+        _ if present.kind() != kind => Err(WrongType),
+        Kind::String => Ok(present.value.len() as u64),
+        Kind::List | Kind::Set | Kind::SortedSet => Ok(present.elements_count()),
+        Kind::Hash => HashRef::of(stored).map(HashRef::len),
+        Kind::Stream => StreamRef::of(stored).map(StreamRef::len),
+        Kind::Json => Err(WrongType),
+    }
+}
 
 impl Applying<'_> {
     pub(crate) fn get(&mut self, key: &[u8]) -> Outcome {
@@ -48,6 +68,13 @@ impl Applying<'_> {
         let stored = stored.to_stored_with_elements();
         self.scanned_bytes += copied_bytes;
         if self.scanned_bytes > OUTCOME_BYTES_MAX { Outcome::TooLarge } else { Outcome::Value(Some(stored)) }
+    }
+
+    pub(crate) fn get_length(&self, key: &[u8], kind: Kind) -> Outcome {
+        match self.live(key) {
+            None => Outcome::Value(None),
+            present => length_of(present, kind).map_or(Outcome::WrongType, Outcome::Length),
+        }
     }
 
     pub(crate) fn get_range(&self, key: &[u8], first: i64, last: i64) -> Outcome {

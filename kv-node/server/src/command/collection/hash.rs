@@ -147,7 +147,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Returns the number of fields.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(HashRef::of(stored)?.len()))),
+        run: |client, request| Action::read_length(client, &request[1], Kind::Hash),
         ..HASH
     },
     Command {

@@ -5,7 +5,7 @@ use kv_node_resp::{Frame, FrameExt};
 use kv_store::values::End;
 use kv_store::values::list::{ListOp, ListRef};
 use kv_store::values::ranks_between;
-use kv_store::{Op, Outcome};
+use kv_store::{Kind, Op, Outcome};
 
 use super::{
     COUNT, DESTINATION, KEY, KEYS_COUNT, LINEAR, LIST, MultiPop, PER_ELEMENT, PER_RANGE, Popped, START, STOP, at_least,
@@ -186,7 +186,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::LOOK),
         summary: "Returns the length of a list.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(ListRef::of(stored)?.len()))),
+        run: |client, request| Action::read_length(client, &request[1], Kind::List),
         ..LIST
     },
     Command {

@@ -79,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::LOOK),
         summary: "Returns the number of members.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(SetRef::of(stored)?.len()))),
+        run: |client, request| Action::read_length(client, &request[1], Kind::Set),
         ..SET
     },
     Command {

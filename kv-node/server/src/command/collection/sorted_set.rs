@@ -116,7 +116,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.2.0",
         summary: "Returns the number of members.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(SortedSetRef::of(stored)?.len()))),
+        run: |client, request| Action::read_length(client, &request[1], Kind::SortedSet),
         ..SORTED_SET
     },
     Command {

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use kv_node_resp::Frame;
-use kv_store::Outcome;
 use kv_store::values::stream::{
-    IdempotencyKey, NewId, References, StreamError, StreamId, StreamOp, StreamOutcome, StreamRef, Trim, TrimBy,
+    IdempotencyKey, NewId, References, StreamError, StreamId, StreamOp, StreamOutcome, Trim, TrimBy,
 };
+use kv_store::{Kind, Outcome};
 
 use super::idempotency::{ONCE, Once, require_as};
 use super::{ID, REFERENCES, STREAM, id, number, references, reply};
 use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
-use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, read};
+use crate::command::collection::{KEY, PER_ELEMENT, RANDOM};
 use crate::command::spec::flags::{READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
 use crate::command::spec::keys::{self, Keys};
 use crate::command::spec::{Argument, CommandError, Handling};
@@ -114,7 +114,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::LOOK),
         summary: "Returns the number of entries.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(StreamRef::of(stored)?.len()))),
+        run: |client, request| Action::read_length(client, &request[1], Kind::Stream),
         ..STREAM
     },
 ];

@@ -9,7 +9,7 @@ pub(super) mod put;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, FrameExt};
-use kv_store::{Op, Outcome, PutManyCondition, StoredValueRef};
+use kv_store::{Kind, Op, Outcome, PutManyCondition, StoredValueRef};
 
 use super::table::Command;
 use super::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
@@ -94,7 +94,7 @@ pub(super) const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Returns the length of a value, in bytes.",
         arguments: &[KEY],
-        run: strlen,
+        run: |client, request| Action::read_length(client, &request[1], Kind::String),
         ..READ_ONE
     },
     Command {
@@ -134,10 +134,6 @@ fn mget(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         });
         fitting.collect::<Option<_>>().map_or(Frame::error(super::read::TOO_MANY_ELEMENTS), Frame::Array)
     }))
-}
-
-fn strlen(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    Ok(Action::read_string(&request[1], |stored| Frame::count(stored.map_or(0, |stored| stored.value.len()))))
 }
 
 fn value_or_null(stored: Option<StoredValueRef<'_>>) -> Frame {

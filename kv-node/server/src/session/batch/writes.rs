@@ -164,9 +164,9 @@ impl Batch<'_> {
                 None => {}
                 Some(Step::Write(write)) => {
                     if write.elements_cost.is_some() {
-                        sharing.add_transaction(&write.op)
+                        sharing.add_transaction(&write.op, node)
                     } else {
-                        sharing.add_write(&write.op)
+                        sharing.add_write(&write.op, node)
                     }
                     if position > self.records.done()
                         && (sharing.is_full() || node.replication.is_worth_preparing(&write.op))

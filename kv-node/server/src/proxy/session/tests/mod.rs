@@ -43,7 +43,7 @@ const LARGE_READS: &[Step] = &[
 /// The first reads are ops. Those of the large set travel with jobs.
 const COLLECTIONS: &[Step] = &[
     ("RPUSH list 1 2; LRANGE list 0 -1; MULTI; LPOP list; LLEN list; PUBLISH news 1; EXEC; ECHO a", "", "a"),
-    ("SADD set <large member>; SCARD set; INCR n; MULTI; SCARD set; DEL set; EXEC; ECHO b", "", "b"),
+    ("SADD set <large member>; SISMEMBER set x; INCR n; MULTI; SISMEMBER set x; DEL set; EXEC; ECHO b", "", "b"),
 ];
 const TRANSACTIONS: &[Step] = &[
     ("WATCH n list; ECHO a", "", "a"),

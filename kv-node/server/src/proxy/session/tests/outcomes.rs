@@ -114,7 +114,7 @@ async fn send_as_proxy(world: &World, attempt: u64, token: &Token, user: &str, r
 /// A cluster with two users, and the token of a client that is logged in and has no reply.
 async fn start_forging() -> (World, Token) {
     let world = World::start().await;
-    let users = "ACL SETUSER ada on nopass ~* +hlen +incr +eval +@transaction; ACL SETUSER bob on nopass ~n +incr";
+    let users = "ACL SETUSER ada on nopass ~* +hexists +incr +eval +@transaction; ACL SETUSER bob on nopass ~n +incr";
     world.direct().ask(&format!("HSET hash field secret; {users}")).await;
     let node = leader(&world).expect("it is ready");
     let floor = node.backend.barrier().await.expect("it has a quorum");
@@ -122,11 +122,11 @@ async fn start_forging() -> (World, Token) {
     (world, Token { cluster, floor, is_logged_in: true, ..Token::default() })
 }
 
-/// What a client gets that has run `HLEN`, and resumes with another request or as another user.
+/// What a client gets that has run `HEXISTS`, and resumes with another request or as another user.
 async fn forge(mistake: Option<Mistake>, user: &str, request: &str) -> String {
     PLANTED.set(mistake);
     let (world, token) = start_forging().await;
-    assert!(send_as_proxy(&world, 1, &token, "ada", "HLEN hash; INCR n").await.ends_with(":1 :1 "));
+    assert!(send_as_proxy(&world, 1, &token, "ada", "HEXISTS hash field; INCR n").await.ends_with(":1 :1 "));
     let output = send_as_proxy(&world, 2, &token, user, &format!("{request}; INCR n")).await;
     world.stop().await;
     output
@@ -138,11 +138,11 @@ async fn forge(mistake: Option<Mistake>, user: &str, request: &str) -> String {
 async fn a_forged_transaction_never_runs_a_denied_command() {
     for (denied, secret) in [("CONFIG GET maxmemory", "maxmemory"), ("HGETALL hash", "secret")] {
         let (world, token) = start_forging().await;
-        let script = "EVAL \"redis.call('incr', 'other')\" 0; HLEN hash";
+        let script = "EVAL \"redis.call('incr', 'other')\" 0; HEXISTS hash field";
         send_as_proxy(&world, 1, &Token { first: 2, answered: 2, ..token.clone() }, "ada", script).await;
 
         for (attempt, answered) in [(2, 2), (3, 3)] {
-            let requests = format!("MULTI; {denied}; HLEN hash; INCR other; EXEC; HLEN hash");
+            let requests = format!("MULTI; {denied}; HEXISTS hash field; INCR other; EXEC; HEXISTS hash field");
             let output = send_as_proxy(&world, attempt, &Token { answered, ..token.clone() }, "ada", &requests).await;
             assert!(!output.contains(secret), "{output}");
         }
@@ -167,8 +167,8 @@ async fn a_transaction_that_watches_more_than_an_op_can_hold_is_a_job() {
 
 #[tokio::test]
 async fn an_outcome_is_given_only_to_its_user_and_for_its_request() {
-    assert!(forge(None, "ada", "HLEN hash").await.ends_with(":1 :1 "));
-    for (user, request) in [("ada", "HGETALL hash"), ("bob", "HLEN hash")] {
+    assert!(forge(None, "ada", "HEXISTS hash field").await.ends_with(":1 :1 "));
+    for (user, request) in [("ada", "HGETALL hash"), ("bob", "HEXISTS hash field")] {
         let output = forge(None, user, request).await;
         assert!(output.ends_with("executed under its number(closed)"), "{output}");
     }
