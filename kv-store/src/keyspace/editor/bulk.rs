@@ -41,8 +41,8 @@ impl<'a> Named<'a> {
 }
 
 impl Editor {
-    /// Adds all these elements if the collection is empty, and they are many and distinct. Otherwise
-    /// it changes nothing, and returns `false`.
+    /// Adds all these elements if the collection is empty, and they are many and distinct.
+    /// Otherwise it changes nothing, and returns `false`.
     pub(crate) fn fill<'a>(&mut self, all: impl ExactSizeIterator<Item = Named<'a>>) -> bool {
         let is_reported = self.edits.is_some() || self.fields.is_some();
         if all.len() <= FEW_COUNT_MAX || self.elements().len() > 0 || is_reported {

@@ -205,7 +205,7 @@ impl Union {
     fn add(&mut self, sketch: &Sketch<'_>) {
         if sketch.is_dense() {
             self.has_dense = true;
-            // With many registers at a time, the compiler takes the maxima with vector instructions.
+            // In blocks, so that the compiler takes the maxima with vector instructions.
             let blocks = self.values.as_chunks_mut::<256>().0.iter_mut().zip(sketch.registers.as_chunks::<192>().0);
             for (values, groups) in blocks {
                 let others: [[u8; 8]; 32] = std::array::from_fn(|at| unpack(groups.as_chunks().0[at]));

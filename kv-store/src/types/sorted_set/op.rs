@@ -227,22 +227,8 @@ impl<'a> SortedSetOp<'a> {
                     let set = SortedSetRef::of(entry.live(key))?;
                     if members.iter().all(|(member, _)| set.score(member).is_some()) { Ok(()) } else { Err(full) }
                 })?;
-                entry.edit(key, Kind::SortedSet, &["zadd"], |set| {
-                    if !condition.adds_none
-                        && set.fill(members.iter().map(|&(name, score)| Named::member(name, Some(score))))
-                    {
-                        return Outcome::Integers(vec![Some(members.len() as i64), Some(0)]);
-                    }
-                    let mut counts = [0, 0];
-                    for &(member, score) in members {
-                        let before = SortedSetRef(set.elements()).score(member);
-                        if condition.allows(before, score) && before != Some(score) {
-                            set.put_score(member, before, score);
-                            counts[usize::from(before.is_some())] += 1;
-                        }
-                    }
-                    Outcome::Integers(counts.map(Some).into())
-                })
+                let counts = entry.edit(key, Kind::SortedSet, &["zadd"], |set| set.put_scores(members, condition))?;
+                Ok(Outcome::Integers(counts.map(Some).into()))
             }
             SortedSetOp::Increment { member, by, condition } => {
                 let before = SortedSetRef::of(entry.live(key))?.score(member);
@@ -332,6 +318,23 @@ fn notices_of_combination(operator: SetOperator) -> Notices {
 }
 
 impl Editor {
+    /// Returns how many members were added, and how many others got another score.
+    fn put_scores(&mut self, members: &[(&[u8], Score)], condition: ScoreCondition) -> [i64; 2] {
+        if !condition.adds_none && self.fill(members.iter().map(|&(name, score)| Named::member(name, Some(score)))) {
+            return [members.len() as i64, 0];
+        }
+
+        let mut counts = [0, 0];
+        for &(member, score) in members {
+            let before = SortedSetRef(self.elements()).score(member);
+            if condition.allows(before, score) && before != Some(score) {
+                self.put_score(member, before, score);
+                counts[usize::from(before.is_some())] += 1;
+            }
+        }
+        counts
+    }
+
     /// Removes the members of these ranks from a sorted set.
     pub(crate) fn remove_members(&mut self, ranks: Range<u64>) {
         let is_named = self.wants_edits() && ranks.end - ranks.start <= QUICK_COUNT_MAX;
