@@ -4,6 +4,7 @@ import fnmatch
 import re
 import shlex
 import sys
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -70,6 +71,11 @@ def commands_without_rows(table: dict[str, Command]) -> list[str]:
     return [name for name in table.keys() - covered if not any(fnmatch.fnmatch(name, pattern) for pattern in exceptions)]
 
 
+def is_indexing(client: Client) -> bool:
+    facts = client.ask("FT.INFO", "index")
+    return int(facts[facts.index(b"docs_outside_tables") + 1]) > 0
+
+
 class Stage:
     """A server with the data of one scene. An error reply raises an `AssertionError`."""
 
@@ -85,6 +91,9 @@ class Stage:
             client.pour(b"PING\r\n" + self.encode(line, range(size if how == "each" else 1)))
         if any("<dump>" in row for row in scene.rows):
             self.payload = client.ask("DUMP", "k")
+        # Until the tables of an index are built, a search reads the documents.
+        while any("FT.CREATE" in line for _, line in scene.steps) and is_indexing(client):
+            time.sleep(0.1)
 
     def prepare(self, row: str, count: int, in_scripts: bool = False) -> bytes:
         """So many further repetitions of a row, for `Client.pour`."""
