@@ -138,8 +138,8 @@ impl Cells {
             CellCommand::Delete => self.may_have_victim &= self.string.take().is_none() || may_be_gone,
             CellCommand::Prolong | CellCommand::Persist => {
                 let Some(stored) = &mut self.string else { return true };
-                // Without a reply, it may have come too late.
-                let is_in_doubt = reply.is_none() && may_be_gone;
+                // Without a reply, it may have come too late. `PERSIST` also replies with 0 then.
+                let is_in_doubt = may_be_gone && reply.is_none_or(|reply| *reply == Value::Number(0));
                 stored.has_ttl = command == CellCommand::Prolong;
                 stored.ends_between = if is_in_doubt { (Duration::ZERO, Duration::MAX) } else { NEVER };
                 self.may_have_victim = stored.has_ttl || is_in_doubt;
