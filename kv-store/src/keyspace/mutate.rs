@@ -21,7 +21,7 @@ use crate::storage::key_tree::Footprint;
 use crate::storage::large::element::NAME_HASH_BYTES;
 use crate::storage::large::{LargeBuf, LargeRef};
 use crate::storage::tree::{Change, Observe};
-use crate::storage::value::{Body, KEY_OVERHEAD_BYTES, StoredValue, StoredValueRef};
+use crate::storage::value::{Body, StoredValue, StoredValueRef};
 
 impl Store {
     /// Selects a space, and returns the one that was selected.
@@ -164,7 +164,7 @@ impl Store {
         self.expiry = ExpiryIndex::new();
     }
 
-    /// Exchanges the pairs of two spaces, in O(1) but for the events.
+    /// Exchanges the pairs of two spaces, in O(1).
     pub(crate) fn swap(&mut self, a: Space, b: Space) {
         self.before_change_of_all();
         let selected = self.select(a);
@@ -179,21 +179,9 @@ impl Store {
         self.select(selected);
     }
 
-    /// Records an event for each live pair of a space, or one for all if they are too many.
     fn record_all(&mut self, space: Space, recording: Recording) {
-        let (Some(recorder), Some(tree)) = (&mut self.journal.recorder, self.state.tree_of(space)) else { return };
-        let total = tree.total();
-        let bytes = total.bytes + total.count * KEY_OVERHEAD_BYTES;
-        if bytes > 0 && !recorder.has_room(recorder.listed_bytes + bytes) {
-            return recorder.unlisted(space, matches!(recording, Recording::Added));
-        }
-        // Expired keys take time too, although they have no events.
-        recorder.listed_bytes += total.count;
-        for (key, stored) in tree.range(b"", None).filter(|(_, stored)| !stored.is_expired(self.state.clock_ms)) {
-            match recording {
-                Recording::Removed => recorder.changed(space, key, Some(stored), None),
-                Recording::Added => recorder.changed(space, key, None, Some(stored)),
-            }
+        if let (Some(recorder), Some(tree)) = (&mut self.journal.recorder, self.state.tree_of(space)) {
+            recorder.changed_all(space, tree, self.state.clock_ms, matches!(recording, Recording::Added));
         }
     }
 

@@ -1,7 +1,8 @@
 //! Events: what apply has changed, recorded while it happens.
 //!
-//! They are packed into one buffer, so that recording allocates nothing. Only large values are kept
-//! as handles beside it. Events exist only in memory.
+//! They are packed into one buffer, so that recording allocates nothing. Large values are kept as
+//! handles beside it. So is the tree of a space whose keys all come or go: only a reader lists them.
+//! Events exist only in memory.
 //!
 //! ```text
 //! event := kind:u8  space:u32  [key length:u32  key  side  side]
@@ -23,12 +24,15 @@ use crate::base::version::Version;
 use crate::base::wire::Reader;
 use crate::keyspace::read_view::ReadView;
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
-use crate::storage::value::{StoredValue, StoredValueRef};
+use crate::storage::tree::Tree;
+use crate::storage::value::{KEY_OVERHEAD_BYTES, StoredValue, StoredValueRef};
 
 const CHANGED: u8 = 0;
 const UNLISTED_REMOVED: u8 = 1;
 const UNLISTED_ADDED: u8 = 2;
 const CHANGED_AUTOMATICALLY: u8 = 3;
+const ALL_REMOVED: u8 = 4;
+const ALL_ADDED: u8 = 5;
 
 const ABSENT: u8 = 0;
 const OMITTED: u8 = 1;
@@ -120,9 +124,42 @@ impl Recorded<'_> {
 #[derive(Clone, Debug, Default)]
 pub struct Events {
     packed: Vec<u8>,
-    /// One for each side with a handle, in their order. `None` once it is forgotten.
-    large: Vec<Option<Bytes>>,
+    /// One for each side with a handle and for each whole space, in their order.
+    large: Vec<Handle>,
     large_bytes: usize,
+    /// The size of the whole spaces.
+    spaces_bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+enum Handle {
+    Value(Bytes),
+    ForgottenValue,
+    Space(Box<WholeSpace>),
+}
+
+/// The pairs of a space, and the time at which they came or went.
+#[derive(Clone, Debug)]
+struct WholeSpace {
+    tree: Tree,
+    clock_ms: u64,
+}
+
+impl WholeSpace {
+    fn bytes(&self) -> usize {
+        let total = self.tree.total();
+        (total.bytes + total.count * KEY_OVERHEAD_BYTES) as usize
+    }
+
+    fn events(&self, space: Space, are_added: bool) -> impl Iterator<Item = Event<'_>> {
+        let live = self.tree.range(b"", None).filter(|(_, stored)| !stored.is_expired(self.clock_ms));
+        live.map(move |(key, stored)| {
+            let [absent, present] =
+                [Side::Absent, Side::Inline(stored)].map(|side| Recorded { side, is_automatic: false });
+            let (old, new) = if are_added { (absent, present) } else { (present, absent) };
+            Event::Changed { space, key, old, new }
+        })
+    }
 }
 
 /// A place between two events of a list.
@@ -145,7 +182,7 @@ impl Events {
 
     /// Its size, without large values.
     pub fn bytes(&self) -> usize {
-        self.packed.len() + self.large.len() * size_of::<Bytes>()
+        self.packed.len() + self.large.len() * size_of::<Handle>() + self.spaces_bytes
     }
 
     /// The size of its large values, which it may share with the store.
@@ -171,17 +208,31 @@ impl Events {
     pub fn between(&self, from: EventsPosition, to: EventsPosition) -> impl Iterator<Item = Event<'_>> {
         let mut reader = Reader::new(&self.packed[from.packed..to.packed]);
         let mut large = self.large[from.large..].iter();
+        let mut listing = None;
         std::iter::from_fn(move || {
-            let kind = reader.u8()?;
-            let space = Space::new(reader.u32()?);
-            if let UNLISTED_ADDED | UNLISTED_REMOVED = kind {
-                return Some(Event::Unlisted { space, are_added: kind == UNLISTED_ADDED });
+            loop {
+                if let Some(event) = listing.as_mut().and_then(Iterator::next) {
+                    return Some(event);
+                }
+                let kind = reader.u8()?;
+                let space = Space::new(reader.u32()?);
+                match kind {
+                    ALL_ADDED | ALL_REMOVED => {
+                        let Handle::Space(whole) = large.next()? else { return None };
+                        listing = Some(Box::new(whole.events(space, kind == ALL_ADDED)));
+                    }
+                    UNLISTED_ADDED | UNLISTED_REMOVED => {
+                        return Some(Event::Unlisted { space, are_added: kind == UNLISTED_ADDED });
+                    }
+                    _ => {
+                        let key = read_bytes(&mut reader)?;
+                        let sides = [read_side(&mut reader, &mut large)?, read_side(&mut reader, &mut large)?];
+                        let is_automatic = kind == CHANGED_AUTOMATICALLY;
+                        let [old, new] = sides.map(|side| Recorded { side, is_automatic });
+                        return Some(Event::Changed { space, key, old, new });
+                    }
+                }
             }
-            let key = read_bytes(&mut reader)?;
-            let old = read_side(&mut reader, &mut large)?;
-            let new = read_side(&mut reader, &mut large)?;
-            let [old, new] = [old, new].map(|side| Recorded { side, is_automatic: kind == CHANGED_AUTOMATICALLY });
-            Some(Event::Changed { space, key, old, new })
         })
     }
 
@@ -190,14 +241,17 @@ impl Events {
         self.packed.extend_from_slice(&other.packed);
         self.large.append(&mut other.large);
         self.large_bytes += other.large_bytes;
+        self.spaces_bytes += other.spaces_bytes;
         other.clear();
     }
 
     /// Removes all events.
     pub fn clear(&mut self) {
         const KEPT_BYTES_MAX: usize = 64 << 10;
-        self.truncate(EventsPosition::default());
+        self.packed.clear();
+        self.large.clear();
         self.large_bytes = 0;
+        self.spaces_bytes = 0;
         if self.packed.capacity() > KEPT_BYTES_MAX {
             *self = Events::default();
         }
@@ -212,13 +266,21 @@ impl Events {
 
     /// Releases the large values. Their events stay, without these keys.
     pub fn forget_large_values(&mut self) {
-        self.large.fill(None);
+        for handle in self.large.iter_mut().filter(|handle| matches!(handle, Handle::Value(_))) {
+            *handle = Handle::ForgottenValue;
+        }
         self.large_bytes = 0;
     }
 
     fn truncate(&mut self, end: EventsPosition) {
         self.packed.truncate(end.packed);
-        self.large_bytes -= self.large.drain(end.large..).flatten().map(|value| value.len()).sum::<usize>();
+        for handle in self.large.drain(end.large..) {
+            match handle {
+                Handle::Value(value) => self.large_bytes -= value.len(),
+                Handle::ForgottenValue => {}
+                Handle::Space(whole) => self.spaces_bytes -= whole.bytes(),
+            }
+        }
     }
 
     fn put_head(&mut self, kind: u8, space: Space) {
@@ -243,7 +305,7 @@ impl Events {
         head[21..].copy_from_slice(&stored.deadline_ms.unwrap_or(0).to_le_bytes());
         self.packed.extend_from_slice(&head);
         if is_large {
-            self.large.push(Some(stored.value_bytes()));
+            self.large.push(Handle::Value(stored.value_bytes()));
             self.large_bytes += stored.value.len();
         } else {
             self.put_bytes(stored.value);
@@ -256,7 +318,7 @@ fn read_bytes<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     reader.bytes(length as usize)
 }
 
-fn read_side<'a>(reader: &mut Reader<'a>, large: &mut impl Iterator<Item = &'a Option<Bytes>>) -> Option<Side<'a>> {
+fn read_side<'a>(reader: &mut Reader<'a>, large: &mut impl Iterator<Item = &'a Handle>) -> Option<Side<'a>> {
     let kind = match reader.u8()? {
         ABSENT => return Some(Side::Absent),
         OMITTED => return Some(Side::Omitted),
@@ -268,7 +330,10 @@ fn read_side<'a>(reader: &mut Reader<'a>, large: &mut impl Iterator<Item = &'a O
     let stored = |value| StoredValueRef::new(value, version, created, deadline_ms);
     Some(match kind {
         INLINE => Side::Inline(stored(read_bytes(reader)?)),
-        HANDLE => large.next()?.as_ref().map_or(Side::Omitted, |value| Side::Handle(stored(b""), value)),
+        HANDLE => match large.next()? {
+            Handle::Value(value) => Side::Handle(stored(b""), value),
+            Handle::ForgottenValue | Handle::Space(_) => Side::Omitted,
+        },
         _ => Side::Inline(stored(read_bytes(reader)?).with_kind(Kind::of_byte(kind - COLLECTION)?)),
     })
 }
@@ -304,23 +369,13 @@ pub(crate) struct Recorder {
     watched: Watched,
     /// The watched keys whose large value this entry has kept, each with the start of that event.
     pending: BTreeMap<(Space, Bytes), usize>,
-    /// The size of the spaces whose keys this entry has listed.
-    pub(crate) listed_bytes: u64,
     /// Whether expiry or eviction causes the present changes.
     pub(crate) is_automatic: bool,
 }
 
 impl Recorder {
     pub(crate) fn new(events: Events, bytes_max: usize, watched: Watched) -> Recorder {
-        Recorder {
-            events,
-            messages: Vec::new(),
-            bytes_max,
-            watched,
-            pending: BTreeMap::new(),
-            listed_bytes: 0,
-            is_automatic: false,
-        }
+        Recorder { events, messages: Vec::new(), bytes_max, watched, pending: BTreeMap::new(), is_automatic: false }
     }
 
     /// Whether this many more bytes fit.
@@ -358,7 +413,6 @@ impl Recorder {
 
     /// Adds the final pairs of the watched keys that the entry has changed in place.
     pub(crate) fn finish_entry(&mut self, state: &ReadView) {
-        self.listed_bytes = 0;
         while let Some(((space, key), _)) = self.pending.pop_first() {
             self.put(space, &key, [Side::Omitted, state.get_in(space, &key).map_or(Side::Absent, Side::Inline)]);
         }
@@ -381,6 +435,20 @@ impl Recorder {
                 _ => self.events.packed.push(OMITTED),
             }
         }
+    }
+
+    /// All live pairs of this tree have come or gone. If they are too many, that is one event.
+    pub(crate) fn changed_all(&mut self, space: Space, tree: &Tree, clock_ms: u64, are_added: bool) {
+        if tree.total().count == 0 {
+            return;
+        }
+        let whole = WholeSpace { tree: tree.clone(), clock_ms };
+        if !self.has_room(whole.bytes() as u64) {
+            return self.unlisted(space, are_added);
+        }
+        self.events.put_head(if are_added { ALL_ADDED } else { ALL_REMOVED }, space);
+        self.events.spaces_bytes += whole.bytes();
+        self.events.large.push(Handle::Space(Box::new(whole)));
     }
 
     pub(crate) fn unlisted(&mut self, space: Space, are_added: bool) {
