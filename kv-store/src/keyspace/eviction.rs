@@ -110,6 +110,13 @@ impl EvictionPolicy {
     }
 }
 
+/// What [`Store::may_evict`] needs to know of a state, beside the pair.
+#[derive(Clone, Copy)]
+pub(crate) struct Evictable {
+    policy: EvictionPolicy,
+    has_leases: bool,
+}
+
 pub(super) fn ceiling_above(limit_bytes: u64, can_evict: bool) -> u64 {
     let headroom_bytes = if can_evict { (limit_bytes / HEADROOM_DIVISOR).max(HEADROOM_BYTES_MIN) } else { 0 };
     limit_bytes.saturating_add(headroom_bytes)
@@ -170,15 +177,22 @@ impl Store {
         }
     }
 
-    /// Whether `policy` may evict this pair at the store's level.
+    /// What may be evicted from this state. That holds on while keys are evicted.
+    pub(crate) fn evictable(&self) -> Evictable {
+        Evictable { policy: self.eviction_policy(), has_leases: self.has_leases() }
+    }
+
+    /// Whether this pair may be evicted at the store's level.
     pub(crate) fn may_evict(
         &self,
-        policy: EvictionPolicy,
+        evictable: Evictable,
         space: Space,
         key: &[u8],
         stored: &StoredValueRef<'_>,
     ) -> bool {
-        policy.may_evict(stored) && (self.level() < PINNED_SINCE || !self.is_pinned(space, key, stored.deadline_ms))
+        evictable.policy.may_evict(stored)
+            && (self.level() < PINNED_SINCE
+                || !self.is_pinned_beside(evictable.has_leases, space, key, stored.deadline_ms))
     }
 
     /// By how much the state exceeds the memory limit.
@@ -194,7 +208,7 @@ impl Store {
         count: usize,
         mut seed: u64,
     ) -> impl Iterator<Item = (Space, &[u8], StoredValueRef<'_>)> {
-        let policy = self.eviction_policy();
+        let evictable @ Evictable { policy, .. } = self.evictable();
         let sizes: Vec<(Space, u64)> = match policy.is_volatile() {
             true => self.expiries().map(|(space, expiry)| (space, expiry.len())).collect(),
             false => self.spaces().map(|(space, total)| (space, total.count)).collect(),
@@ -216,7 +230,7 @@ impl Store {
                 false => tree.nth(rank)?,
             };
             let stored = stored.seen_at(self.clock_ms())?;
-            (self.may_evict(policy, space, key, &stored) && self.owns(key)).then_some((space, key, stored))
+            (self.may_evict(evictable, space, key, &stored) && self.owns(key)).then_some((space, key, stored))
         })
     }
 

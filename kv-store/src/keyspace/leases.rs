@@ -24,16 +24,24 @@ impl Store {
     /// [`RESERVED_PREFIX`] and [`LEASE_PREFIX`]. Since [level 6](crate::Op#levels), no op evicts
     /// such a key. Below it, leave them out of the [candidates](Store::eviction_candidates).
     pub fn is_pinned(&self, space: Space, key: &[u8], deadline_ms: Option<u64>) -> bool {
-        let is_leased = |ms| {
-            self.has_leases()
-                && self.expiry_of(Space::ZERO).is_some_and(|expiry| expiry.has_prefix_at(ms, LEASE_PREFIX))
-        };
-        space == Space::ZERO && (key.starts_with(RESERVED_PREFIX) || deadline_ms.is_some_and(is_leased))
+        self.is_pinned_beside(self.has_leases(), space, key, deadline_ms)
+    }
+
+    /// The same for many keys of one state, of which the caller knows whether it has leases.
+    pub(super) fn is_pinned_beside(
+        &self,
+        has_leases: bool,
+        space: Space,
+        key: &[u8],
+        deadline_ms: Option<u64>,
+    ) -> bool {
+        let is_leased = |ms| self.expiry_of(Space::ZERO).is_some_and(|expiry| expiry.has_prefix_at(ms, LEASE_PREFIX));
+        space == Space::ZERO && (key.starts_with(RESERVED_PREFIX) || has_leases && deadline_ms.is_some_and(is_leased))
     }
 
     /// Whether the key of a lease is stored, even if it has expired. A cache has none, and this is
     /// much quicker to find out than what expires at some time.
-    fn has_leases(&self) -> bool {
+    pub(super) fn has_leases(&self) -> bool {
         let next = self.tree_of(Space::ZERO).and_then(|tree| tree.nth(tree.rank(LEASE_PREFIX)));
         next.is_some_and(|(key, _)| key.starts_with(LEASE_PREFIX))
     }

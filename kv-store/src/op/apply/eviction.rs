@@ -25,14 +25,14 @@ impl Applying<'_> {
 
     /// The keys were chosen on an earlier state, maybe under another policy or limit.
     pub(super) fn evict(&mut self, keys: &[(&[u8], Version)]) -> Outcome {
-        let policy = self.store.eviction_policy();
+        let evictable = self.store.evictable();
         let mut count = 0;
         for (key, version) in keys {
             if self.store.excess_bytes() == 0 || self.store.selected == Space::SYSTEM {
                 break;
             }
             let chosen = self.live(key).filter(|stored| stored.version == *version);
-            if chosen.is_some_and(|stored| self.store.may_evict(policy, self.store.selected, key, &stored)) {
+            if chosen.is_some_and(|stored| self.store.may_evict(evictable, self.store.selected, key, &stored)) {
                 self.remove(key, &["evicted"]);
                 count += 1;
             }
