@@ -3,8 +3,8 @@
 //! A session notes what it does in its [`Connection`]. These are plain stores to atomics that only
 //! this session writes, so a request costs no more for being observed.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -90,6 +90,19 @@ impl Connections {
     /// All connections in the order of their ids.
     pub(crate) fn all(&self) -> Vec<Arc<Connection>> {
         self.open.lock().values().cloned().collect()
+    }
+
+    /// Visits all connections. None can open or close meanwhile, so `visit` must be quick.
+    pub(super) fn for_each(&self, visit: impl FnMut(&Connection)) {
+        self.open.lock().values().map(Arc::as_ref).for_each(visit);
+    }
+
+    /// Those with these ids, or all if there are none.
+    pub(crate) fn among(&self, ids: &[u64]) -> Vec<Arc<Connection>> {
+        if ids.is_empty() {
+            return self.all();
+        }
+        BTreeSet::from_iter(ids).into_iter().filter_map(|id| self.get(*id)).collect()
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Connection>> {
@@ -234,6 +247,8 @@ pub(crate) struct Connection {
     /// Whether that is because its input has ended.
     has_hung_up: AtomicBool,
     blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
+    /// Most connections never block, and `INFO` need not take their lock to find that out.
+    has_blocked: AtomicBool,
     pub(crate) activity: Activity,
     pub(crate) mailbox: Mailbox,
     /// Whether requests have arrived behind the present batch.
@@ -329,6 +344,7 @@ impl Connection {
             is_ending: AtomicBool::new(false),
             has_hung_up: AtomicBool::new(false),
             blocked: Mutex::new(None),
+            has_blocked: AtomicBool::new(false),
             mailbox: Mailbox::new(signal),
             has_more_input: AtomicBool::new(false),
             ticket: Mutex::default(),
@@ -402,6 +418,7 @@ impl Connection {
     /// Marks the client as blocked until the result is dropped or resolved.
     pub(crate) fn block(&self) -> oneshot::Receiver<Unblocked> {
         let (unblock, unblocked) = oneshot::channel();
+        self.has_blocked.store(true, Relaxed);
         *self.blocked.lock() = Some(unblock);
         if self.is_ending.load(Relaxed) {
             self.unblock(Unblocked::Closing);
@@ -425,7 +442,7 @@ impl Connection {
     }
 
     pub(crate) fn is_blocked(&self) -> bool {
-        self.blocked.lock().as_ref().is_some_and(|unblock| !unblock.is_closed())
+        self.has_blocked.load(Relaxed) && self.blocked.lock().as_ref().is_some_and(|unblock| !unblock.is_closed())
     }
 
     pub(crate) fn set_more_input(&self, has_more: bool) {

@@ -109,7 +109,9 @@ impl Access {
     /// Kills the candidates on this node that pass the filter.
     pub(crate) fn kill_here(&self, filter: &Filter<'_>, is_candidate: impl Fn(&Connection) -> bool) -> Killed {
         let mut killed = Killed { count: 0, attachments: Vec::new() };
-        for connection in self.connections.all().iter().filter(|one| is_candidate(one) && filter.matches(one)) {
+        for connection in
+            self.connections.among(&filter.ids).iter().filter(|one| is_candidate(one) && filter.matches(one))
+        {
             if let Some(attachment) = &connection.attachment {
                 self.barred.note_closed(attachment.id);
                 killed.attachments.push(attachment.id);

@@ -1,6 +1,7 @@
 //! `INFO`: the state of the node for people and monitoring tools. Fields that Redis has keep their
 //! names and meaning; the rest is in a section `Raft`.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +18,7 @@ use kv_repl::{NodeId, Role};
 use kv_store::{Index, Space};
 
 use super::saving::last_save_s;
-use crate::clients::connections::is_subscriber;
+use crate::clients::counts::Census;
 use crate::command::spec::flags::ANY_TIME;
 use crate::command::spec::{Argument, Category, CommandError, Group, Resuming};
 use crate::command::table::Command;
@@ -57,9 +58,12 @@ static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(|| machine_bytes().unwrap_or
 struct Facts<'a> {
     node: &'a Node,
     is_sentinel: bool,
-    status: ReplicaStatus,
-    stats: Stats,
+    status: Lazy<'a, ReplicaStatus>,
+    stats: Lazy<'a, Stats>,
 }
+
+/// Only some sections need it.
+type Lazy<'a, T> = LazyCell<T, &'a dyn Fn() -> T>;
 
 type Section = fn(&mut Vec<u8>, &Facts<'_>);
 
@@ -95,9 +99,10 @@ fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let is_sentinel = client.connection.is_sentinel();
     let asked: Vec<Vec<u8>> = request[1..].iter().map(|section| section.to_ascii_lowercase()).collect();
     Action::report(move || {
-        let status = node.backend.status();
-        let stats = node.backend.stats();
-        let text = report(&Facts { node: &node, is_sentinel, status, stats }, &asked).into();
+        let status = || node.backend.status();
+        let stats = || node.backend.stats();
+        let facts = Facts { node: &node, is_sentinel, status: Lazy::new(&status), stats: Lazy::new(&stats) };
+        let text = report(&facts, &asked).into();
         Ok(Frame::Verbatim { format: *b"txt", text })
     })
 }
@@ -156,18 +161,13 @@ fn server(text: &mut Vec<u8>, Facts { node, is_sentinel, .. }: &Facts<'_>) {
 fn clients(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     field(text, "connected_clients", node.counters.connections_open.load(Relaxed));
     field(text, "maxclients", node.options.clients_count_max);
-    let all = node.connections.all();
-    field(
-        text,
-        "blocked_clients",
-        all.iter().filter(|one| one.is_blocked() || one.activity.is_paused.load(Relaxed)).count(),
-    );
-    let unread_bytes = all.iter().map(|one| one.activity.unread_bytes.load(Relaxed));
-    field(text, "client_recent_max_output_buffer", unread_bytes.max().unwrap_or(0));
-    field(text, "total_watched_keys", all.iter().map(|one| one.activity.watched.load(Relaxed)).sum::<usize>());
-    field(text, "tracking_clients", all.iter().filter(|one| one.activity.redirect.load(Relaxed) >= 0).count());
-    field(text, "pubsub_clients", all.iter().filter(|one| is_subscriber(one)).count());
-    field(text, "watching_clients", all.iter().filter(|one| one.activity.watched.load(Relaxed) > 0).count());
+    let census = Census::of(&node.connections);
+    field(text, "blocked_clients", census.clients.blocked + census.paused);
+    field(text, "client_recent_max_output_buffer", census.unread_bytes_max);
+    field(text, "total_watched_keys", census.watched_keys);
+    field(text, "tracking_clients", census.tracking);
+    field(text, "pubsub_clients", census.clients.subscribers);
+    field(text, "watching_clients", census.watching);
 }
 
 fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
