@@ -1,25 +1,22 @@
 //! What a call costs beside few and beside many waiters that it does not concern. The two rows of
 //! each group should be about equal.
 
+#[path = "shared/node.rs"]
+mod node;
 #[path = "shared/timing.rs"]
 mod timing;
 
 use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
 
 use criterion::{Bencher, BenchmarkId, Criterion, criterion_group, criterion_main};
+use kv_repl::ReplicatedStore;
 use kv_repl::concurrency::{Lease, Mutex};
-use kv_repl::testing::MemoryLog;
-use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{Replica, ReplicaConfig, ReplicatedStore};
 use kv_store::{DurableOptions, DurableStore};
 use tempfile::TempDir;
-use tokio::runtime::Runtime;
 
+use self::node::{HOUR, Node};
 use self::timing::timing;
-
-const HOUR: Duration = Duration::from_secs(3600);
 
 /// Measures one row for each count. `prepare` runs once for each, and returns the step to repeat.
 fn rows<F: FnMut()>(criterion: &mut Criterion, name: &str, counts: [usize; 2], prepare: impl Fn(usize) -> F) {
@@ -85,36 +82,9 @@ fn idle_workers(criterion: &mut Criterion) {
     });
 }
 
-/// A cluster of one node, with its log in memory.
-struct Node {
-    store: ReplicatedStore,
-    runtime: Runtime,
-    _dir: TempDir,
-}
-
 impl Node {
-    fn start() -> Node {
-        let dir = tempfile::tempdir().expect("a directory");
-        let runtime = Runtime::new().expect("a runtime");
-        let config = ReplicaConfig::new(1, dir.path(), [(1, "here")]);
-        let starting = Replica::start(config, MemoryLog::default(), MemoryNetwork::new().transport("here"));
-        let store = ReplicatedStore::from(runtime.block_on(starting).expect("it starts"));
-        runtime.block_on(async { store.wait_ready(HOUR).await }).expect("it leads");
-        Node { store, runtime, _dir: dir }
-    }
-
-    fn run<T>(&self, work: impl AsyncFnOnce(&ReplicatedStore) -> T) -> T {
-        self.runtime.block_on(work(&self.store))
-    }
-
     fn write(&self) {
         self.run(async |store| store.put(b"other", b"value").await).expect("it is written");
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.run(async |store| store.shutdown().await);
     }
 }
 

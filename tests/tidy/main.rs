@@ -1,6 +1,7 @@
 //! Checks of the source tree that no compiler makes.
 
 mod api;
+mod benches;
 mod layers;
 mod levels;
 mod lists;
