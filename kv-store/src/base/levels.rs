@@ -27,8 +27,8 @@ pub(crate) const SCHEMAS_SINCE: u16 = 6;
 pub(crate) const PORTABLE_SINCE: u16 = 6;
 /// A write can leave a long hash.
 pub(crate) const LONG_HASHES_SINCE: u16 = 8;
-/// A write can leave a wide hash.
-pub(crate) const WIDE_HASHES_SINCE: u16 = 9;
+/// A write can leave a wide hash, or a long or wide set.
+pub(crate) const WIDE_SINCE: u16 = 9;
 /// A rebuild joins the ops that add its first elements, so that they count as one change.
 pub(crate) const JOINED_SINCE: u16 = 9;
 /// A store knows the command with which the clock steps.

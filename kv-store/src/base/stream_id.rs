@@ -49,13 +49,21 @@ impl StreamId {
     /// `prefix`, followed by bytes that sort like the ids: of each number its length, and its
     /// digits to the base 256.
     pub(crate) fn key_after(self, mut prefix: Vec<u8>) -> Vec<u8> {
-        prefix.reserve(2 + size_of::<StreamId>());
+        self.with_key(|key| prefix.extend_from_slice(key));
+        prefix
+    }
+
+    /// Calls `visit` with the same bytes, without a prefix and an allocation.
+    pub(crate) fn with_key<T>(self, visit: impl FnOnce(&[u8]) -> T) -> T {
+        let mut key = [0; 2 + size_of::<StreamId>()];
+        let mut end = 0;
         for number in [self.ms, self.sequence] {
             let digits = &number.to_be_bytes()[number.leading_zeros() as usize / 8..];
-            prefix.push(digits.len() as u8);
-            prefix.extend_from_slice(digits);
+            key[end] = digits.len() as u8;
+            key[end + 1..][..digits.len()].copy_from_slice(digits);
+            end += 1 + digits.len();
         }
-        prefix
+        visit(&key[..end])
     }
 
     /// `None` unless [`key_after`](StreamId::key_after) appends exactly these bytes for an id.

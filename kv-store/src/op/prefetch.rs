@@ -128,7 +128,7 @@ mod tests {
             ListOp::Push { end: End::Back, values: names().collect(), if_present: false }.on(b"list"),
         ];
         let mut store = Store::new([1; 32]);
-        store.set_level(crate::base::levels::WIDE_HASHES_SINCE - 1);
+        store.set_level(crate::base::levels::WIDE_SINCE - 1);
         for (index, op) in (1..).zip(ops) {
             store.apply(Index::new(index), 0, &op.encode().expect("within limits"));
         }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::large::element::{ElementValue, NAME_HASH_BYTES, Number, name_hash};
+use super::large::element::{ElementValue, NAME_HASH_BYTES, Number, name_hash, name_key};
 use super::large::sequence::Walk;
 use super::large::{LargeRef, Run};
 use super::value::StoredValueRef;
@@ -53,6 +53,7 @@ impl<'a> Elements<'a> {
     /// The value of a field or member of a set, or the bytes of a member's score.
     pub(crate) fn find(self, name: &[u8]) -> Option<&'a [u8]> {
         match self {
+            Elements::Packed(bytes) if packed::kind(bytes) == Kind::Set => packed::find(bytes, name).map(|_| &[][..]),
             Elements::Packed(bytes) => {
                 named_entries(bytes).find(|entry| packed::is_same(entry.0, name)).map(|(_, value)| value)
             }
@@ -66,6 +67,16 @@ impl<'a> Elements<'a> {
             Elements::Packed(bytes) => packed::entries(bytes).take_while(|entry| entry.0 < key).count() as u64,
             Elements::Large(collection) => collection.rank(key),
         }
+    }
+
+    /// The rank of a member of a set or sorted set, if it is present.
+    pub(crate) fn rank_of_member(self, member: &[u8]) -> Option<u64> {
+        let score = self.find(member)?;
+        Some(match self {
+            Elements::Packed(bytes) => named_entries(bytes).position(|entry| packed::is_same(entry.0, member))? as u64,
+            Elements::Large(set) if set.kind() == Kind::Set => set.rank(&name_key(member)),
+            Elements::Large(sorted_set) => sorted_set.rank(&[score, member].concat()),
+        })
     }
 
     pub(crate) fn nth(self, rank: u64) -> Option<Entry<'a>> {

@@ -129,6 +129,10 @@ pub(crate) fn entry_key(id: StreamId) -> Vec<u8> {
     id.key_after(Vec::new())
 }
 
+pub(crate) fn encode_entry(fields: &[(&[u8], &[u8])]) -> Vec<u8> {
+    encode(|out| fields.iter().fold(out, |out, (field, value)| out.value(field).value(value)))
+}
+
 pub(crate) fn group_key(group: &[u8]) -> Vec<u8> {
     [&[GROUP], group].concat()
 }

@@ -148,10 +148,10 @@ impl<'a> ParkOp<'a> {
                 let key = position.checked_sub(1).map_or(key, |other| others[other as usize]);
                 let head = [&entry.space().get().to_le_bytes()[..], &[kind as u8, end as u8], key].concat();
                 let park = |copy: &mut Editor| {
-                    copy.push(End::Back, &head);
+                    copy.push(End::Back, &[&head]);
                     for (at, element) in elements.iter().enumerate() {
-                        copy.push(End::Back, element);
-                        scores.get(at).inspect(|score| copy.push(End::Back, &score.to_bytes()));
+                        copy.push(End::Back, &[element]);
+                        scores.get(at).inspect(|score| copy.push(End::Back, &[&score.to_bytes()]));
                     }
                 };
                 entry.in_space(Space::SYSTEM, |entry| entry.edit(name, Kind::List, &[], park))?;
@@ -194,7 +194,7 @@ impl Applying<'_> {
         // An error means that the key has another type.
         let _ = match is_sorted {
             false => {
-                self.edit(key, Kind::List, &[], |list| elements.iter().rev().for_each(|value| list.push(end, value)))
+                self.edit(key, Kind::List, &[], |list| elements.iter().rev().for_each(|value| list.push(end, &[value])))
             }
             true => self.edit(key, Kind::SortedSet, &[], |set| {
                 for [member, score] in elements.as_chunks().0 {

@@ -4,6 +4,7 @@
 //! the packed form for each, change the form twice, and descend a tree for each.
 
 use super::{Content, Editor, has_room};
+use crate::base::integer::parse_integer;
 use crate::base::kind::Layout;
 use crate::base::score::Score;
 use crate::outcome::Outcome;
@@ -14,7 +15,7 @@ use crate::storage::packed;
 /// Up to so many elements are added one after the other just as quickly.
 const FEW_COUNT_MAX: usize = 16;
 /// Members that count more than this in the large form cannot be packed.
-const ALWAYS_LARGE_BYTES: u64 = 2 * packed::BYTES_MAX as u64 + packed::COUNT_MAX * large_bytes(b"", true);
+const ALWAYS_LARGE_BYTES: u64 = 2 * packed::BYTES_MAX as u64 + packed::WIDE_COUNT_MAX * large_bytes(b"", true);
 
 /// A field or member.
 #[derive(Clone, Copy)]
@@ -43,19 +44,30 @@ impl<'a> Named<'a> {
 impl Editor {
     /// Adds all these elements if the collection is empty, and they are many and distinct.
     /// Otherwise it changes nothing, and returns `false`.
-    pub(crate) fn fill<'a>(&mut self, all: impl ExactSizeIterator<Item = Named<'a>>) -> bool {
+    pub(crate) fn fill<'a>(&mut self, all: impl ExactSizeIterator<Item = Named<'a>> + Clone) -> bool {
         let is_reported = self.edits.is_some() || self.fields.is_some();
         if all.len() <= FEW_COUNT_MAX || self.elements().len() > 0 || is_reported {
             return false;
         }
 
-        let is_hash = self.elements().kind().layout() == Layout::NamedValues;
-        let count_max = if is_hash { self.fields_count_max } else { packed::COUNT_MAX };
-        let content = if all.len() as u64 > count_max { self.large_of(all) } else { self.packed_of(all.collect()) };
+        let kind = self.elements().kind();
+        let count = all.len() as u64;
+        let may_be_long = count <= packed::long_count_max(kind, self.level)
+            && all.clone().all(|element| packed::is_short(kind, (element.name, element.value)));
+        let content = if may_be_long || count <= packed::COUNT_MAX {
+            self.packed_of(all.collect(), may_be_long)
+        } else {
+            self.large_of(all)
+        };
         let Some(content) = content else { return false };
         self.content = content;
         self.mark_changed();
         true
+    }
+
+    /// A sorted set with more members is certain to exceed `room_bytes`.
+    pub(crate) fn members_count_max(room_bytes: u64) -> u64 {
+        room_bytes.max(ALWAYS_LARGE_BYTES) / large_bytes(b"", true)
     }
 
     /// Fills an empty set or sorted set with distinct members. It stops as soon as the result is
@@ -102,15 +114,15 @@ impl Editor {
         builder.finish().map(Content::Large)
     }
 
-    /// `None` if a name comes twice, or the elements might outgrow the packed form. A set has none,
-    /// because the place of each integer depends on the members before it.
-    fn packed_of(&self, mut all: Vec<Named<'_>>) -> Option<Content> {
+    /// `None` if a name comes twice, or the elements might outgrow the packed form. Also for a set
+    /// that has other members beside integers, whose places depend on the members before them.
+    fn packed_of(&self, mut all: Vec<Named<'_>>, may_be_long: bool) -> Option<Content> {
         let kind = self.elements().kind();
         let empty = packed::empty(kind);
         let fits = match kind.layout() {
-            Layout::NamedValues => {
-                self.keeps_long_hash
-                    && all.iter().all(|field| packed::may_be_long_with(empty, (field.name, field.value)))
+            Layout::Names if may_be_long => {
+                all.sort_by_cached_key(|member| parse_integer(member.name));
+                true
             }
             Layout::ScoredNames => {
                 all.sort_unstable_by_key(|member| (member.head(), member.name));
@@ -119,7 +131,7 @@ impl Editor {
                     all.iter().map(|member| packed::LENGTHS_BYTES_MAX + Score::BYTES + member.name.len()).sum(),
                 )
             }
-            _ => false,
+            _ => may_be_long,
         };
         if !fits || has_repeated_name(&all) {
             return None;

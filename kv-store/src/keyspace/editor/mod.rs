@@ -13,9 +13,7 @@ use bytes::Bytes;
 
 use super::applying::report::{Notices, Report};
 use super::journal::mutation::{Edit, owned};
-use crate::base::integer::parse_integer;
 use crate::base::kind::Layout;
-use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
 use crate::base::score::Score;
 use crate::storage::digest::Secret;
 use crate::storage::elements::Elements;
@@ -53,10 +51,8 @@ pub(crate) struct Editor {
     fields: Option<Vec<Bytes>>,
     /// Whether a change has no edit. Then the whole collection is reported.
     is_unreported: bool,
-    /// Whether a hash of short fields stays packed beyond [`packed::BYTES_MAX`].
-    keeps_long_hash: bool,
-    /// Up to how many fields it does.
-    fields_count_max: u64,
+    /// The feature level, which decides what stays packed.
+    level: u16,
     secret: Secret,
 }
 
@@ -69,16 +65,14 @@ impl Editor {
             edits: None,
             fields: None,
             is_unreported: false,
-            keeps_long_hash: false,
-            fields_count_max: packed::COUNT_MAX,
+            level: 1,
             secret,
         }
     }
 
-    /// Below their first levels, an editor makes no long and no wide hashes.
+    /// Below their first levels, an editor makes no long and no wide collections.
     pub(crate) fn at_level(self, level: u16) -> Editor {
-        let fields_count_max = if level >= WIDE_HASHES_SINCE { packed::WIDE_COUNT_MAX } else { packed::COUNT_MAX };
-        Editor { keeps_long_hash: level >= LONG_HASHES_SINCE, fields_count_max, ..self }
+        Editor { level, ..self }
     }
 
     pub(crate) fn reporting(self, notices: Notices, wants_edits: bool, wants_fields: bool) -> Editor {
@@ -133,14 +127,10 @@ impl Editor {
             let is_new = old.is_none();
             let count = before + u64::from(is_new);
             let fits = count <= packed::COUNT_MAX && has_room(bytes, name.len() + value.len())
-                || self.keeps_long_hash
-                    && count <= self.fields_count_max
+                || count <= packed::long_count_max(packed::kind(bytes), self.level)
                     && packed::may_be_long_with(bytes, (name, value));
             if fits {
-                let place = old.unwrap_or_else(|| match rank_among_integers(bytes, name) {
-                    Some(rank) => packed::span(bytes, rank..rank),
-                    None => packed::end(bytes),
-                });
+                let place = old.unwrap_or_else(|| packed::place_for(bytes, name));
                 packed::replace(bytes, place, Some((name, value)));
                 return is_new;
             }
@@ -239,6 +229,22 @@ impl Editor {
         }
     }
 
+    /// Adds elements to the back of a list.
+    pub(crate) fn append(&mut self, mut values: &[&[u8]]) {
+        while let Some((first, rest)) = values.split_first() {
+            let len = self.elements().len();
+            if let Content::Large(list) = &mut self.content
+                && let Some(last) = len.checked_sub(1).and_then(|rank| label(list, rank))
+                && (u64::MAX - last) / LABEL_STEP >= values.len() as u64
+            {
+                list.append((1..).zip(values).map(|(place, value)| ((last + place * LABEL_STEP, 0), *value)));
+                return self.mark_changed();
+            }
+            self.insert_at(len, first);
+            values = rest;
+        }
+    }
+
     /// The large form, for a change that only it can hold.
     pub(crate) fn large(&mut self) -> &mut LargeBuf {
         self.make_room(packed::BYTES_MAX, true);
@@ -269,12 +275,6 @@ impl Editor {
 /// Whether a packed collection has room for an element of so many bytes.
 fn has_room(bytes: &[u8], more_bytes: usize) -> bool {
     bytes.len() + more_bytes + packed::LENGTHS_BYTES_MAX <= packed::BYTES_MAX
-}
-
-/// The place of a new member in a packed set, if all are integers.
-fn rank_among_integers(bytes: &[u8], member: &[u8]) -> Option<u64> {
-    let new = parse_integer(member).filter(|_| packed::kind(bytes).layout() == Layout::Names)?;
-    packed::entries(bytes).map(|(other, _)| parse_integer(other).map(|other| u64::from(other < new))).sum()
 }
 
 fn label(list: &LargeBuf, rank: u64) -> Option<u64> {

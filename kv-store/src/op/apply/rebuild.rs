@@ -12,6 +12,7 @@ use crate::outcome::Outcome;
 use crate::types::hash::op::HashOp;
 use crate::types::set::op::SetOp;
 use crate::types::sorted_set::SortedSetOp;
+use crate::types::stream;
 
 impl Applying<'_> {
     pub(super) fn rebuild(&mut self, key: &[u8], origin: Origin, if_absent: bool, ops: &[Op<'_>]) -> Outcome {
@@ -24,8 +25,8 @@ impl Applying<'_> {
         let counts = (self.changes, self.value_bytes);
         let failure = self.muted(|entry| {
             entry.remove(key, &[]);
-            let (first, rest) = if entry.level() >= JOINED_SINCE { join_additions(ops) } else { (None, ops) };
-            first.iter().chain(rest).map(|op| entry.run(op)).find(Outcome::is_failure)
+            let (first, rest) = entry.run_joined(key, ops);
+            first.into_iter().chain(rest.iter().map(|op| entry.run(op))).find(Outcome::is_failure)
         });
         if let Some(failure) = failure {
             self.store.restore(savepoint);
@@ -55,16 +56,29 @@ impl Applying<'_> {
         }
         Outcome::Done
     }
-}
 
-/// Makes one op of the first ones that add alike, so that it builds the collection at once. Also
-/// returns the others.
-fn join_additions<'o, 'a>(ops: &'o [Op<'a>]) -> (Option<Op<'a>>, &'o [Op<'a>]) {
-    let [Op::Collection { key, op: first }, later @ ..] = ops else { return (None, ops) };
-    let mut joined = first.clone();
-    let joins = |op: &&Op<'a>| matches!(op, Op::Collection { op, .. } if join(&mut joined, op));
-    let count = later.iter().take_while(joins).count();
-    (Some(Op::Collection { key, op: joined }), &later[count..])
+    /// Runs the first ops as one if they add alike, so that they build the collection at once.
+    /// Returns the outcome of that, and the other ops.
+    fn run_joined<'o, 'a>(&mut self, key: &[u8], ops: &'o [Op<'a>]) -> (Option<Outcome>, &'o [Op<'a>]) {
+        if self.level() < JOINED_SINCE {
+            return (None, ops);
+        }
+        let mut parts = ops.iter().map_while(|op| if let Op::Collection { op, .. } = op { Some(op) } else { None });
+
+        let (outcome, count) = match parts.clone().next() {
+            Some(CollectionOp::Stream { .. }) => {
+                let entries = stream::Entries::of(parts);
+                (entries.fill(self, key), entries.len())
+            }
+            Some(CollectionOp::Hash(_) | CollectionOp::Set(_) | CollectionOp::SortedSet(_)) if ops.len() > 1 => {
+                let mut joined = parts.next().expect("it is there").clone();
+                let count = 1 + parts.take_while(|next| join(&mut joined, next)).count();
+                (Some(joined.apply(self, key)), count)
+            }
+            _ => (None, 0),
+        };
+        (outcome, &ops[count..])
+    }
 }
 
 /// Adds the elements of `next` to `joined`. Returns `false` if no op can do the work of both.

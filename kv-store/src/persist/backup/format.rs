@@ -38,14 +38,14 @@
 //!
 //! Version 4 adds JSON documents. It has settings only if bit 1 of `limited` is set.
 //!
-//! Version 5 is the same, and adds long hashes. Version 6 adds wide ones.
+//! Version 5 is the same, and adds long hashes. Version 6 adds wide hashes and sets.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
 
 use crate::backup::{BackupError, BackupSummary};
 use crate::base::kind::Kind;
-use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
+use crate::base::levels::{LONG_HASHES_SINCE, WIDE_SINCE};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::space::Space;
 use crate::base::wire::Reader;
@@ -132,7 +132,7 @@ fn version_for(view: &ReadView, has_settings: bool) -> u32 {
     let has = |is_wanted: fn(StoredValueRef<'_>) -> bool| {
         view.spaces().any(|(space, _)| view.space(space).iter().any(|(_, stored)| is_wanted(stored)))
     };
-    if view.packed_level >= WIDE_HASHES_SINCE && has(|stored| stored.packed_level() == WIDE_HASHES_SINCE) {
+    if view.packed_level >= WIDE_SINCE && has(|stored| stored.packed_level() == WIDE_SINCE) {
         return FORMAT_VERSION;
     }
     if view.packed_level >= LONG_HASHES_SINCE && has(|stored| stored.packed_level() == LONG_HASHES_SINCE) {

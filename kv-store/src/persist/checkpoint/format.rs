@@ -37,14 +37,14 @@
 //! Version 5 is the same, but its sums are made with HighwayHash.
 //!
 //! Version 6 may also have long hashes. Its sums are made with HighwayHash if bit 1 of `limited` is
-//! set. Version 7 is the same, and adds wide hashes.
+//! set. Version 7 is the same, and adds wide hashes and sets.
 //!
 //! `keyspace/item.rs` has the encoding of pairs.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
 
-use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
+use crate::base::levels::{LONG_HASHES_SINCE, WIDE_SINCE};
 use crate::base::wire::Reader;
 use crate::checkpoint::{CheckpointError, Part};
 use crate::keyspace::item::ITEM_BYTES_MAX;
@@ -140,7 +140,7 @@ pub(super) fn header(last: EntryId, view: &ReadView) -> [u8; HEADER_BYTES] {
     header[..8].copy_from_slice(&MAGIC);
     let is_highway = view.secret().function() == HashFunction::Highway;
     let version = match view.settings {
-        _ if view.packed_level >= WIDE_HASHES_SINCE => FORMAT_VERSION,
+        _ if view.packed_level >= WIDE_SINCE => FORMAT_VERSION,
         _ if view.packed_level >= LONG_HASHES_SINCE => FORMAT_VERSION_LONG,
         _ if is_highway => FORMAT_VERSION_HIGHWAY,
         _ if view.is_extended => FORMAT_VERSION_EXTENDED,
@@ -202,7 +202,7 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
     let mut empty = ReadView::empty(Some(secret_of(header)), fields.clock_ms, memory_limit_bytes);
     empty.is_extended = fields.version >= FORMAT_VERSION_EXTENDED;
     empty.packed_level = match fields.version {
-        FORMAT_VERSION => WIDE_HASHES_SINCE,
+        FORMAT_VERSION => WIDE_SINCE,
         FORMAT_VERSION_LONG => LONG_HASHES_SINCE,
         _ => 0,
     };

@@ -113,8 +113,8 @@ impl Block {
     fn fits(&self, more_count: u64, more_bytes: usize) -> bool {
         let count = self.len() + more_count;
         let bytes = self.bytes.len() + more_bytes;
-        let usual_bytes = COUNT_USUAL_MIN * self.bytes.len() / usize::from(self.count);
-        count <= COUNT_MAX && bytes <= usual_bytes.next_power_of_two().clamp(BYTES_MAX_LEAST, BYTES_MAX)
+        let usual_bytes = || COUNT_USUAL_MIN * self.bytes.len() / usize::from(self.count);
+        count <= COUNT_MAX && (bytes <= BYTES_MAX_LEAST || bytes <= usual_bytes().next_power_of_two().min(BYTES_MAX))
     }
 
     /// Adds an element after the last one.
@@ -190,6 +190,9 @@ impl Block {
     }
 
     fn has_names_of(&self, value: ElementValue<'_>) -> bool {
+        if self.kind.layout() != Layout::Records {
+            return false;
+        }
         let names = self.elements().names;
         !names.is_empty() && value.raw_fields().try_fold(names, |left, (name, _)| left.strip_prefix(name)) == Some(b"")
     }
@@ -220,6 +223,10 @@ pub(crate) fn splice(bytes: &mut Vec<u8>, place: Range<usize>, parts: &[&[u8]]) 
     if after > bytes.capacity() {
         bytes.reserve_exact((after + after / 8).min(after.next_power_of_two()) - before);
     }
+    if place.start == before {
+        return parts.iter().for_each(|part| bytes.extend_from_slice(part));
+    }
+
     bytes.resize(after.max(before), 0);
     bytes.copy_within(place.end..before, place.start + new_bytes);
     bytes.truncate(after);

@@ -78,12 +78,11 @@ pub(super) fn number_of(kind: Kind, key: &[u8]) -> Option<Number> {
     }
 }
 
-/// Replaces the contents of `key` by the key with this number.
-pub(super) fn write_key(kind: Kind, (high, low): Number, key: &mut Vec<u8>) {
-    key.clear();
+/// Calls `visit` with the key that has this number.
+pub(super) fn with_key<T>(kind: Kind, (high, low): Number, visit: impl FnOnce(&[u8]) -> T) -> T {
     match kind.layout() {
-        Layout::Sequence => key.extend_from_slice(&high.to_be_bytes()),
-        _ => *key = StreamId { ms: high, sequence: low }.key_after(std::mem::take(key)),
+        Layout::Sequence => visit(&high.to_be_bytes()),
+        _ => StreamId { ms: high, sequence: low }.with_key(visit),
     }
 }
 

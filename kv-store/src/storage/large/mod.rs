@@ -99,11 +99,9 @@ impl<'a> LargeRef<'a> {
         mut visit: impl FnMut(&[u8], StoredValueRef<'_>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let numbered_count = if let LargeRef::Trees(trees) = self { trees.numbered_count() } else { 0 };
-        let mut key = Vec::new();
         let mut buffer = Vec::new();
         for (number, value) in self.numbered(rank.min(numbered_count)..numbered_count) {
-            element::write_key(self.kind(), number, &mut key);
-            visit(&key, element::of(value.whole(&mut buffer), None))?;
+            element::with_key(self.kind(), number, |key| visit(key, element::of(value.whole(&mut buffer), None)))?;
         }
         self.keyed(rank.max(numbered_count)..self.len()).try_for_each(|(key, element)| visit(key, element))
     }
@@ -294,6 +292,18 @@ impl LargeBuf {
                 *self = LargeBuf::Trees(trees);
             }
             LargeBuf::Trees(trees) => trees.insert(key, new),
+        }
+    }
+
+    /// Adds list elements or stream entries, whose numbers rise from above the last one.
+    pub(crate) fn append<'v>(&mut self, mut elements: impl Iterator<Item = (Number, &'v [u8])>) {
+        loop {
+            match self {
+                LargeBuf::Trees(trees) if trees.numbered_count() > 0 => return trees.append(elements),
+                _ => {}
+            }
+            let Some((number, value)) = elements.next() else { return };
+            element::with_key(self.as_ref().kind(), number, |key| self.insert(key, value));
         }
     }
 

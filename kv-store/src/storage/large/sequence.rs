@@ -8,6 +8,7 @@
 //! one node, but nothing is rebalanced: the depth then grows with the logarithm of the insertions
 //! (Sen and Tarjan, "Deletion without rebalancing in multiway search trees", 2009).
 
+use std::iter::Peekable;
 use std::ops::Range;
 
 use triomphe::Arc;
@@ -62,13 +63,12 @@ pub(super) struct Hasher<'a> {
 
 impl Hasher<'_> {
     fn digest<'v>(self, elements: impl IntoIterator<Item = (Number, ElementValue<'v>)>) -> RangeDigest {
-        let mut key = Vec::new();
         let mut buffer = Vec::new();
-        let digest = |(number, value): (Number, ElementValue<'v>)| {
-            element::write_key(self.kind, number, &mut key);
-            tree::digest_of(&key, &element::of(value.whole(&mut buffer), None), Some(self.secret))
-        };
-        elements.into_iter().map(digest).sum()
+        elements.into_iter().map(|(number, value)| self.digest_of_one(number, value.whole(&mut buffer))).sum()
+    }
+
+    fn digest_of_one(self, number: Number, value: &[u8]) -> RangeDigest {
+        element::with_key(self.kind, number, |key| tree::digest_of(key, &element::of(value, None), Some(self.secret)))
     }
 
     /// The digest of some elements of a block with the digest `whole`. It hashes them or the
@@ -90,8 +90,7 @@ impl Sequence {
     }
 
     pub(super) fn of(number: Number, value: &[u8], hasher: Hasher<'_>) -> Sequence {
-        let new = (number, ElementValue::of(value));
-        Sequence(Subtree::of_block(Block::of(hasher.kind, new.0, new.1), hasher.digest([new])))
+        Sequence(Subtree::of_one(number, value, hasher))
     }
 
     pub(super) fn total(&self) -> RangeDigest {
@@ -156,10 +155,26 @@ impl Sequence {
 
     /// Adds an element whose number is absent.
     pub(super) fn insert(&mut self, number: Number, value: &[u8], hasher: Hasher<'_>) {
-        let new = (number, ElementValue::of(value));
-        let right = self.0.insert(new, hasher.digest([new]), hasher);
-        if !right.is_empty() {
-            self.0 = Subtree::of_children([self.0.clone()].into_iter().chain(right).collect());
+        if number > self.0.last {
+            return self.append([(number, value)].into_iter(), hasher);
+        }
+        let right = self.0.insert((number, ElementValue::of(value)), hasher.digest_of_one(number, value), hasher);
+        self.grow(right);
+    }
+
+    /// Adds elements whose numbers rise, from above the last one.
+    pub(super) fn append<'v>(&mut self, elements: impl Iterator<Item = (Number, &'v [u8])>, hasher: Hasher<'_>) {
+        let (_, right) = self.0.append(&mut elements.peekable(), hasher);
+        self.grow(right);
+    }
+
+    /// Puts levels above the root and its new right neighbours.
+    fn grow(&mut self, mut right: Vec<Subtree>) {
+        while !right.is_empty() {
+            let mut children = right;
+            children.insert(0, self.0.clone());
+            right = split_off_excess(&mut children);
+            self.0 = Subtree::of_children(children);
         }
     }
 
@@ -210,7 +225,21 @@ fn child_of(children: &[Subtree], number: Number) -> usize {
     children[..children.len() - 1].partition_point(|child| child.last < number)
 }
 
+/// Leaves as many children as a node can have, and returns nodes with the others. All but the last
+/// are full, because the next elements are likely to follow these.
+fn split_off_excess(children: &mut Vec<Subtree>) -> Vec<Subtree> {
+    let excess = children.get(CHILDREN_MAX..).unwrap_or_default();
+    let right = excess.chunks(CHILDREN_MAX).map(|part| Subtree::of_children(part.to_vec())).collect();
+    children.truncate(CHILDREN_MAX);
+    children.shrink_to_fit();
+    right
+}
+
 impl Subtree {
+    fn of_one(number: Number, value: &[u8], hasher: Hasher<'_>) -> Subtree {
+        Subtree::of_block(Block::of(hasher.kind, number, ElementValue::of(value)), hasher.digest_of_one(number, value))
+    }
+
     fn of_block(block: Block, digest: RangeDigest) -> Subtree {
         Subtree { last: block.last(), digest, node: Arc::new(Node::Block(block)) }
     }
@@ -221,7 +250,66 @@ impl Subtree {
         Subtree { last, digest, node: Arc::new(Node::Inner(children)) }
     }
 
-    /// Adds an element with the digest `added`. Returns the new right neighbours of this subtree.
+    /// Adds all elements behind its own. Returns their digest, and the new right neighbours of this
+    /// subtree, which have those that it has no room for.
+    fn append<'v>(
+        &mut self,
+        elements: &mut Peekable<impl Iterator<Item = (Number, &'v [u8])>>,
+        hasher: Hasher<'_>,
+    ) -> (RangeDigest, Vec<Subtree>) {
+        let mut right = Vec::new();
+        if matches!(*self.node, Node::Block(_)) {
+            let mut added = self.fill(elements, hasher);
+            while let Some((number, value)) = elements.next() {
+                let mut next = Subtree::of_one(number, value, hasher);
+                next.fill(elements, hasher);
+                added += next.digest;
+                right.push(next);
+            }
+            return (added, right);
+        }
+
+        let Node::Inner(children) = Arc::make_mut(&mut self.node) else { unreachable!("it is no block") };
+        let (added, new) = children.last_mut().expect("no node is empty").append(elements, hasher);
+        self.digest += added;
+        if !new.is_empty() {
+            children.reserve_exact(new.len());
+            children.extend(new);
+            right = split_off_excess(children);
+            self.digest -= right.iter().map(|next| next.digest).sum();
+        }
+        self.last = children[children.len() - 1].last;
+        (added, right)
+    }
+
+    /// Adds as many elements to this block as fit. Returns their digest.
+    fn fill<'v>(
+        &mut self,
+        elements: &mut Peekable<impl Iterator<Item = (Number, &'v [u8])>>,
+        hasher: Hasher<'_>,
+    ) -> RangeDigest {
+        let mut added = RangeDigest::default();
+        let fits = |block: &Block, (_, value): &(Number, &[u8])| block.has_room(ElementValue::of(value));
+        // A full block is not worth a copy.
+        let takes_any = matches!((&*self.node, elements.peek()), (Node::Block(block), Some(next)) if fits(block, next));
+        let node = if takes_any { Some(Arc::make_mut(&mut self.node)) } else { Arc::get_mut(&mut self.node) };
+        let Some(Node::Block(block)) = node else { return added };
+
+        while let Some((number, value)) = elements.next_if(|next| fits(block, next)) {
+            assert!(number > self.last, "the numbers rise");
+            block.push(number, ElementValue::of(value));
+            added += hasher.digest_of_one(number, value);
+            self.last = number;
+        }
+        if elements.peek().is_some() {
+            block.seal();
+        }
+        self.digest += added;
+        added
+    }
+
+    /// Adds an element with the digest `added`, which is not the last one. Returns the new right
+    /// neighbours of this subtree.
     fn insert(&mut self, new: (Number, ElementValue<'_>), added: RangeDigest, hasher: Hasher<'_>) -> Vec<Subtree> {
         if let Node::Block(block) = &*self.node
             && !block.has_room(new.1)
@@ -229,11 +317,8 @@ impl Subtree {
             return self.split_for(Subtree::of_block(Block::of(hasher.kind, new.0, new.1), added), hasher);
         }
         let mut right = Vec::new();
-        let is_last = new.0 > self.last;
-        self.last = self.last.max(new.0);
         self.digest += added;
         match Arc::make_mut(&mut self.node) {
-            Node::Block(block) if is_last => block.push(new.0, new.1),
             Node::Block(block) => {
                 let rank = block.elements().take_while(|element| element.0 < new.0).count() as u64;
                 block.replace(rank..rank, Some(new));
@@ -248,14 +333,8 @@ impl Subtree {
                     merge_around(children, at..end);
                 }
                 if children.len() > CHILDREN_MAX {
-                    // At an end, the next elements are likely to follow the new one.
-                    let keep = if is_last {
-                        CHILDREN_MAX
-                    } else if at == 0 {
-                        2
-                    } else {
-                        CHILDREN_MAX / 2
-                    };
+                    // At the front, the next elements are likely to precede the new one.
+                    let keep = if at == 0 { 2 } else { CHILDREN_MAX / 2 };
                     right.push(Subtree::of_children(children.split_off(keep)));
                     children.shrink_to_fit();
                     self.last = children[keep - 1].last;
@@ -266,15 +345,12 @@ impl Subtree {
         right
     }
 
-    /// Puts a block of one element before, after or between the parts of this full block.
+    /// Puts a block of one element before or between the parts of this full block.
     fn split_for(&mut self, new: Subtree, hasher: Hasher<'_>) -> Vec<Subtree> {
         if let Some(Node::Block(block)) = Arc::get_mut(&mut self.node) {
             block.seal();
         }
         let Node::Block(block) = &*self.node else { unreachable!("only a block is full") };
-        if new.last > self.last {
-            return vec![new];
-        }
         let rank = block.elements().take_while(|element| element.0 < new.last).count() as u64;
         if rank == 0 {
             return vec![std::mem::replace(self, new)];

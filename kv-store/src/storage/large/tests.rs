@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::element::{LABEL_STEP, write_key};
+use super::element::{LABEL_STEP, with_key};
 use super::*;
 use crate::base::work;
 use crate::storage::stream_records;
@@ -19,24 +19,18 @@ fn secret() -> Secret {
 /// set.
 fn element_of(kind: Kind, number: u8, variant: u16) -> (Vec<u8>, Vec<u8>, Option<u64>) {
     let text = vec![number; if variant.is_multiple_of(50) { 40_000 } else { usize::from(variant % 100) }];
-    let mut key = Vec::new();
+    let key_of = |number| with_key(kind, number, <[u8]>::to_vec);
     match kind {
-        Kind::List => write_key(kind, (u64::from(number / 2) * LABEL_STEP + u64::from(number % 2), 0), &mut key),
-        Kind::Stream if number > 240 => {
-            return ([stream_records::GROUP, number].into(), vec![0; 3], None);
-        }
+        Kind::List => (key_of((u64::from(number / 2) * LABEL_STEP + u64::from(number % 2), 0)), text, None),
+        Kind::Stream if number > 240 => ([stream_records::GROUP, number].into(), vec![0; 3], None),
         Kind::Stream => {
-            write_key(kind, (u64::from(number / 8) << 40, u64::from(number % 8)), &mut key);
             let names = &[&b"job"[..], b"", b"job"][..usize::from(variant % 7).min(3)];
             let fields = stream_records::encode(|out| names.iter().fold(out, |out, name| out.value(name).value(&text)));
-            return (key, fields, None);
+            (key_of((u64::from(number / 8) << 40, u64::from(number % 8))), fields, None)
         }
-        Kind::Hash => {
-            return (name_key(&[number]), text, (!variant.is_multiple_of(3)).then_some(u64::from(variant % 9 + 1)));
-        }
-        _ => return (Score::new(f64::from(number / 4)).unwrap().key(&[number]), Vec::new(), None),
+        Kind::Hash => (name_key(&[number]), text, (!variant.is_multiple_of(3)).then_some(u64::from(variant % 9 + 1))),
+        _ => (Score::new(f64::from(number / 4)).unwrap().key(&[number]), Vec::new(), None),
     }
-    (key, text, None)
 }
 
 fn check(large: LargeRef<'_>, twin: &Twin) {

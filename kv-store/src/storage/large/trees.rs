@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, Range};
 use triomphe::Arc;
 
 use super::LargeRef;
-use super::element::{self, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, delivery_key, index_entry, number_of};
+use super::element::{self, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, Number, delivery_key, index_entry, number_of};
 use super::flat::{self, FlatBuf};
 use super::garbage::free_elsewhere;
 use super::sequence::{Hasher, Sequence};
@@ -103,6 +103,12 @@ impl Collection {
 
     pub(super) fn insert(&mut self, key: &[u8], new: StoredValueRef<'_>) {
         Arc::make_mut(&mut self.0).insert(key, new);
+    }
+
+    /// Adds list elements or stream entries behind the last one, which must exist.
+    pub(super) fn append<'v>(&mut self, elements: impl Iterator<Item = (Number, &'v [u8])>) {
+        let Trees { kind, secret, numbered, .. } = Arc::make_mut(&mut self.0);
+        numbered.as_mut().expect("it has a last element").append(elements, Hasher { kind: *kind, secret });
     }
 
     /// Removes an element, which must be present.

@@ -4,24 +4,30 @@
 //! packed := header  count x (bytes(key)  bytes(value))
 //! header := kind:u8  count:u8  |  kind + 64:u8  count:u16
 //! ```
+//!
+//! Only two kinds of collections stay packed beyond the usual limits, as in Redis: a hash of short
+//! fields, and a set of integers in ascending order. They are then *long* or *wide*.
+
+mod integers;
 
 use std::ops::Range;
 
 use super::large::block;
+use crate::base::integer::parse_integer;
 use crate::base::kind::{Kind, Layout};
-use crate::base::levels::{LONG_HASHES_SINCE, WIDE_HASHES_SINCE};
+use crate::base::levels::{LONG_HASHES_SINCE, WIDE_SINCE};
 use crate::base::score::Score;
 use crate::base::wire::{Reader, Sink};
 
-/// Most elements, except in a *wide hash*. This and the next limits are part of the replicated
-/// state machine.
+/// Most elements, unless it is wide. This and the next limits are part of the replicated state
+/// machine.
 pub(crate) const COUNT_MAX: u64 = 128;
-/// Most bytes, except in a *long hash*.
+/// Most bytes, unless it is long.
 pub(crate) const BYTES_MAX: usize = 2048;
 /// Most bytes of each name and each value in a long hash. Redis keeps the order of such fields too.
 const SHORT_BYTES_MAX: usize = 64;
 
-/// Most fields of a wide hash, which has more than [`COUNT_MAX`], all of them short.
+/// Most elements of a wide collection, which has more than [`COUNT_MAX`].
 pub(crate) const WIDE_COUNT_MAX: u64 = 512;
 
 /// The bit beside the kind that announces a count of two bytes.
@@ -49,29 +55,29 @@ pub(crate) fn kind(packed: &[u8]) -> Kind {
 }
 
 pub(crate) fn count(packed: &[u8]) -> u64 {
-    if is_wide_hash(packed) { u16::from_le_bytes([packed[1], packed[2]]).into() } else { packed[1].into() }
+    if is_wide(packed) { u16::from_le_bytes([packed[1], packed[2]]).into() } else { packed[1].into() }
 }
 
 /// The lowest feature level whose files can hold it, or zero if that is of no concern.
 pub(crate) fn level(packed: &[u8]) -> u16 {
-    match (is_wide_hash(packed), is_long_hash(packed)) {
-        (true, _) => WIDE_HASHES_SINCE,
-        (false, true) => LONG_HASHES_SINCE,
+    match (is_wide(packed), packed.len() > BYTES_MAX) {
         (false, false) => 0,
+        (false, true) if packed[0] == Kind::Hash as u8 => LONG_HASHES_SINCE,
+        _ => WIDE_SINCE,
     }
 }
 
-fn is_wide_hash(packed: &[u8]) -> bool {
+fn is_wide(packed: &[u8]) -> bool {
     packed[0] & IS_WIDE != 0
 }
 
 fn header_bytes(packed: &[u8]) -> usize {
-    HEADER_BYTES + usize::from(is_wide_hash(packed))
+    HEADER_BYTES + usize::from(is_wide(packed))
 }
 
 fn set_count(packed: &mut Vec<u8>, count: u64) {
     let [low, high, ..] = count.to_le_bytes();
-    match (is_wide_hash(packed), count > COUNT_MAX) {
+    match (is_wide(packed), count > COUNT_MAX) {
         (false, false) => {}
         (true, true) => packed[2] = high,
         (false, true) => {
@@ -86,18 +92,39 @@ fn set_count(packed: &mut Vec<u8>, count: u64) {
     packed[1] = low;
 }
 
-fn is_long_hash(packed: &[u8]) -> bool {
-    packed.len() > BYTES_MAX
+/// Whether its members are known to be integers in ascending order.
+fn is_ascending(packed: &[u8]) -> bool {
+    packed[0] & !IS_WIDE == Kind::Set as u8 && level(packed) > 0
 }
 
-/// Whether it is a hash whose fields are all short, also with this one.
-pub(crate) fn may_be_long_with(packed: &[u8], field: (&[u8], &[u8])) -> bool {
-    is_short(field)
-        && (level(packed) > 0 || kind(packed).layout() == Layout::NamedValues && entries(packed).all(is_short))
+/// Most elements that it may have beyond the usual limits at a feature level; 0 if it must keep
+/// them.
+pub(crate) fn long_count_max(kind: Kind, level: u16) -> u64 {
+    match kind {
+        Kind::Hash | Kind::Set if level >= WIDE_SINCE => WIDE_COUNT_MAX,
+        Kind::Hash if level >= LONG_HASHES_SINCE => COUNT_MAX,
+        _ => 0,
+    }
 }
 
-fn is_short((name, value): (&[u8], &[u8])) -> bool {
-    name.len() <= SHORT_BYTES_MAX && value.len() <= SHORT_BYTES_MAX
+/// Whether its elements allow it to be long or wide, also with this one.
+pub(crate) fn may_be_long_with(packed: &[u8], new: (&[u8], &[u8])) -> bool {
+    is_short(kind(packed), new) && (level(packed) > 0 || may_be_long(packed))
+}
+
+fn may_be_long(packed: &[u8]) -> bool {
+    let kind = kind(packed);
+    let is_in_order = || entries(packed).is_sorted_by(|a, b| integers::compare(a.0, b.0).is_lt());
+    entries(packed).all(|element| is_short(kind, element)) && (kind != Kind::Set || is_in_order())
+}
+
+/// Whether a long or wide collection can have this element.
+pub(crate) fn is_short(kind: Kind, (name, value): (&[u8], &[u8])) -> bool {
+    match kind {
+        Kind::Hash => name.len() <= SHORT_BYTES_MAX && value.len() <= SHORT_BYTES_MAX,
+        Kind::Set => parse_integer(name).is_some(),
+        _ => false,
+    }
 }
 
 /// The keys and values.
@@ -145,6 +172,10 @@ pub(crate) fn is_same(name: &[u8], other: &[u8]) -> bool {
 
 /// The element with this key.
 pub(crate) fn find(packed: &[u8], key: &[u8]) -> Option<Span> {
+    if is_ascending(packed) {
+        return integers::search(packed, header_bytes(packed), key).ok().map(|bytes| Span { bytes, count: 1 });
+    }
+
     let mut rest = &packed[header_bytes(packed)..];
     loop {
         let start = packed.len() - rest.len();
@@ -152,6 +183,18 @@ pub(crate) fn find(packed: &[u8], key: &[u8]) -> Option<Span> {
             return Some(Span { bytes: start..packed.len() - rest.len(), count: 1 });
         }
     }
+}
+
+/// The place of a new field or member. In a set of integers, it follows as many as are less.
+pub(crate) fn place_for(packed: &[u8], name: &[u8]) -> Span {
+    let Some(new) = parse_integer(name).filter(|_| kind(packed) == Kind::Set) else { return end(packed) };
+    if is_ascending(packed) {
+        let at = integers::search(packed, header_bytes(packed), name).expect_err("the member is new");
+        return Span { bytes: at..at, count: 0 };
+    }
+
+    let are_less = entries(packed).map(|(other, _)| parse_integer(other).map(|other| u64::from(other < new)));
+    are_less.sum::<Option<u64>>().map_or_else(|| end(packed), |rank| span(packed, rank..rank))
 }
 
 /// The place after the last element.
@@ -195,7 +238,7 @@ pub(crate) fn replace(packed: &mut Vec<u8>, old: Span, new: Option<(&[u8], &[u8]
 pub(crate) fn is_valid(packed: &[u8]) -> bool {
     let Some(&[first, _]) = packed.first_chunk() else { return false };
     let Some(mut rest) = packed.get(header_bytes(packed)..) else { return false };
-    let counts = if is_wide_hash(packed) { COUNT_MAX + 1..=WIDE_COUNT_MAX } else { 1..=COUNT_MAX };
+    let counts = if is_wide(packed) { COUNT_MAX + 1..=WIDE_COUNT_MAX } else { 1..=COUNT_MAX };
     let Some(entries) = (0..count(packed)).map(|_| take_entry(&mut rest)).collect::<Option<Vec<_>>>() else {
         return false;
     };
@@ -207,9 +250,8 @@ pub(crate) fn is_valid(packed: &[u8]) -> bool {
     let has_no_values = entries.iter().all(|(_, value)| value.is_empty());
     let is_whole = rest.is_empty() && counts.contains(&count(packed));
     let layout = Kind::of_byte(first & !IS_WIDE).map(Kind::layout);
-    let fits = level(packed) == 0 || layout == Some(Layout::NamedValues) && entries.iter().copied().all(is_short);
     is_whole
-        && fits
+        && (level(packed) == 0 || layout.is_some() && may_be_long(packed))
         && match layout {
             None | Some(Layout::Bytes | Layout::Records) => false,
             Some(Layout::NamedValues) => are_distinct(0),

@@ -173,7 +173,7 @@ impl<'a> ListOp<'a> {
             ListOp::Push { end, ref values, .. } => {
                 entry.allow_growth(key, values.iter().map(|value| value.len()))?;
                 entry.edit(key, Kind::List, pushed(end), |list| {
-                    values.iter().for_each(|value| list.push(end, value));
+                    list.push(end, values);
                     Outcome::Length(list.elements().len())
                 })
             }
@@ -185,7 +185,7 @@ impl<'a> ListOp<'a> {
                 let value = Bytes::copy_from_slice(value);
                 // First, so that a list of one element that is moved to itself keeps its expiry
                 // time. From an end to the same end, the pop then takes the copy.
-                entry.edit(target, Kind::List, pushed(to), |list| list.push(to, &value))?;
+                entry.edit(target, Kind::List, pushed(to), |list| list.push(to, &[&value]))?;
                 entry.edit(key, Kind::List, if from == End::Front { &["lpop"] } else { &["rpop"] }, |list| {
                     list.pop(from, 1)
                 })?;
@@ -241,9 +241,14 @@ fn pushed(end: End) -> Notices {
 }
 
 impl Editor {
-    pub(crate) fn push(&mut self, end: End, value: &[u8]) {
-        self.insert_at(if end == End::Front { 0 } else { self.elements().len() }, value);
-        self.note(|| Edit::List(ListEdit::Pushed(end, vec![owned(value)])));
+    /// Adds elements to an end of a list, one after the other.
+    pub(crate) fn push(&mut self, end: End, values: &[&[u8]]) {
+        match end {
+            _ if values.is_empty() => return,
+            End::Front => values.iter().for_each(|value| self.insert_at(0, value)),
+            End::Back => self.append(values),
+        }
+        self.note(|| Edit::List(ListEdit::Pushed(end, values.iter().map(|value| owned(value)).collect())));
     }
 
     /// Removes up to `count` elements from an end of a list.

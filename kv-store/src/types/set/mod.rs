@@ -17,15 +17,6 @@ use crate::storage::value::StoredValueRef;
 /// order, so these searches stay in the cache, unlike those in a table of all members.
 pub(super) const SEARCHED_SOURCES_MAX: usize = 4;
 
-/// Most members in the table of a combination that only reads.
-pub(super) const TABLE_COUNT_MAX: u64 = 1 << 22;
-
-/// The same for a result that may take so much memory. A full node has room for a small table.
-pub(super) fn table_count_max(room_bytes: u64) -> u64 {
-    const MEMBER_BYTES: u64 = 48;
-    (room_bytes / MEMBER_BYTES).max(1 << 16)
-}
-
 /// The members of a set, borrowed from a store or a view. A small set of integers has them in
 /// ascending order.
 ///
@@ -79,7 +70,11 @@ impl<'a> SetRef<'a> {
 
     /// Up to `count` distinct members, chosen at random.
     pub fn sample(self, count: u64, seed: u64) -> impl Iterator<Item = &'a [u8]> {
-        random_ranks(count, self.len(), seed).filter_map(move |rank| self.nth(rank))
+        // Each rank of the packed form takes a walk.
+        let is_listed = count > 1 && matches!(self.0, Elements::Packed(_));
+        let listed: Vec<_> = if is_listed { self.iter().collect() } else { Vec::new() };
+        random_ranks(count, self.len(), seed)
+            .filter_map(move |rank| listed.get(rank as usize).copied().or_else(|| self.nth(rank)))
     }
 
     /// Like [`HashRef::scan`](crate::values::hash::HashRef::scan).
@@ -103,39 +98,38 @@ pub enum SetOperator {
 impl SetOperator {
     /// The members of the result, each once.
     pub fn combine<'s, 'a: 's>(self, sets: &'s [SetRef<'a>]) -> impl Iterator<Item = &'a [u8]> + 's {
-        self.members(sets.iter().map(|set| set.0).collect(), TABLE_COUNT_MAX)
+        self.members(sets.iter().map(|set| set.0).collect())
     }
 
-    /// The same for sets and sorted sets. Before the first member, it puts at most
-    /// `table_count_max` others into a table.
-    pub(super) fn members(self, mut sources: Vec<Elements<'_>>, table_count_max: u64) -> impl Iterator<Item = &[u8]> {
+    /// The same for sets and sorted sets.
+    pub(super) fn members(self, mut sources: Vec<Elements<'_>>) -> impl Iterator<Item = &[u8]> {
         if self == SetOperator::Intersection {
             sources.sort_by_key(|source| source.len());
         }
-        // Only lookups use the table, so its order does not matter.
-        let mut excluded = HashSet::new();
+        // Each further source of a difference costs the lesser of its own length and that of the
+        // first one. So the short ones mark their members there.
+        let mut is_excluded = Vec::new();
         if self == SetOperator::Difference && sources.len() > SEARCHED_SOURCES_MAX {
-            // Each further source costs the lesser of its own length and that of the first one.
-            let first_count = sources[0].len();
-            let mut left_count = table_count_max;
-            let is_listed = |source: &mut Elements<'_>| {
-                let fits = source.len() < first_count.min(left_count);
-                left_count -= if fits { source.len() } else { 0 };
-                fits
-            };
-            excluded.extend(sources.extract_if(1.., is_listed).flat_map(names_of));
+            let first = sources[0];
+            is_excluded.resize(first.len() as usize, false);
+            let members = sources.extract_if(1.., |source| source.len() < first.len()).flat_map(names_of);
+            for rank in members.filter_map(|member| first.rank_of_member(member)) {
+                is_excluded[rank as usize] = true;
+            }
         }
 
+        // Only lookups use the table, so its order does not matter.
+        let mut returned = HashSet::new();
         let walked_count = if self == SetOperator::Union { sources.len() } else { 1 };
         let walked = sources.clone().into_iter().take(walked_count).enumerate();
         let names = walked.flat_map(|(at, source)| names_of(source).map(move |member| (at, member)));
-        names.filter_map(move |(at, member)| {
+        names.enumerate().filter_map(move |(rank, (at, member))| {
             let has = |source: &Elements<'_>| source.find(member).is_some();
             let is_in_result = match self {
-                SetOperator::Union if sources.len() > SEARCHED_SOURCES_MAX => excluded.insert(member),
+                SetOperator::Union if sources.len() > SEARCHED_SOURCES_MAX => returned.insert(member),
                 SetOperator::Union => !sources[..at].iter().any(has),
                 SetOperator::Intersection => sources[1..].iter().all(has),
-                SetOperator::Difference => !excluded.contains(member) && !sources[1..].iter().any(has),
+                SetOperator::Difference => is_excluded.get(rank) != Some(&true) && !sources[1..].iter().any(has),
             };
             is_in_result.then_some(member)
         })

@@ -8,7 +8,7 @@
 //! Combine := 4  operator:u8 (Union, Intersection, Difference)  many(bytes(source))
 //! ```
 
-use super::{SetOperator, SetRef, table_count_max};
+use super::{SetOperator, SetRef};
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
 use crate::base::limits::OpError;
@@ -168,7 +168,7 @@ fn combine(entry: &Applying<'_>, operator: SetOperator, sources: &[&[u8]], room_
     let total: u64 = sets.iter().map(|set| set.len()).sum();
     let dominant = sets.iter().position(|set| set.len() > total - total / 4).map(|at| (at, sets[at].0));
     let (SetOperator::Union, Some((at, Elements::Large(shared)))) = (operator, dominant) else {
-        let members = operator.members(sets.iter().map(|set| set.0).collect(), table_count_max(room_bytes));
+        let members = operator.combine(&sets);
         return entry.editor(Kind::Set).filled(members.map(|member| (member, None)), room_bytes);
     };
     // The result shares the tree of that set, so it costs only the others.

@@ -7,7 +7,7 @@ use crate::base::kind::{Kind, WrongType};
 use crate::base::score::Score;
 use crate::storage::elements::Elements;
 use crate::storage::value::StoredValueRef;
-use crate::types::set::{SEARCHED_SOURCES_MAX, SetOperator, TABLE_COUNT_MAX};
+use crate::types::set::{SEARCHED_SOURCES_MAX, SetOperator};
 
 /// How the scores of one member in several sets become one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,22 +58,23 @@ impl Combination<'_> {
         get: G,
         counts: bool,
     ) -> Result<impl Iterator<Item = (&'p [u8], Score)> + use<'p, G>, WrongType> {
-        self.members_within(get, counts, TABLE_COUNT_MAX)
+        Ok(self.members_within(get, counts, u64::MAX)?.expect("the members are fewer"))
     }
 
-    /// The same, with at most so many members in a table before it returns the first one.
+    /// The same, but it may give up with `None` if there are more than `count_max` members. That
+    /// bounds the table that it makes before it returns the first one.
     pub(super) fn members_within<'p, G: Fn(&[u8]) -> Option<StoredValueRef<'p>>>(
         &self,
         get: G,
         counts: bool,
-        table_count_max: u64,
-    ) -> Result<impl Iterator<Item = (&'p [u8], Score)> + use<'p, G>, WrongType> {
+        count_max: u64,
+    ) -> Result<Option<impl Iterator<Item = (&'p [u8], Score)> + use<'p, G>>, WrongType> {
         let source = |(key, weight): &(&[u8], Score)| {
             let stored = get(key);
             Ok((Elements::of(stored, Kind::SortedSet).or_else(|_| Elements::of(stored, Kind::Set))?, *weight))
         };
         let mut sources = self.sources.iter().map(source).collect::<Result<Vec<_>, WrongType>>()?;
-        let members = self.operator.members(sources.iter().map(|(elements, _)| *elements).collect(), table_count_max);
+        let members = self.operator.members(sources.iter().map(|(elements, _)| *elements).collect());
         if self.operator == SetOperator::Difference {
             sources.truncate(1);
         }
@@ -83,11 +84,14 @@ impl Combination<'_> {
         let scoring = Scoring { aggregate: self.aggregate, is_union: self.operator == SetOperator::Union, counts };
         // A search of every source for every member would be quadratic.
         let is_of_many = scoring.is_union && sources.len() > SEARCHED_SOURCES_MAX;
-        let table = if is_of_many { scoring.of_all(&sources, table_count_max) } else { None };
-        Ok(members.map(move |member| {
+        let table = if is_of_many { scoring.of_all(&sources, count_max) } else { None };
+        if is_of_many && table.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(members.map(move |member| {
             let score = table.as_ref().map_or_else(|| scoring.of_one(&sources, member), |table| table[member]);
             (member, Score::new(score).expect("min and max skip what is not a number"))
-        }))
+        })))
     }
 }
 
@@ -146,21 +150,27 @@ impl Scoring {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::ops::Range;
 
-    use proptest::collection::{btree_map, vec};
+    use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
     use crate::types::sorted_set::SortedSetOp;
     use crate::{Index, Store};
 
+    /// A set of up to so many members.
+    fn scores(names_count: u8, len: Range<usize>) -> impl Strategy<Value = BTreeMap<u8, f64>> {
+        vec((0..names_count, prop_oneof![Just(f64::INFINITY), -1e3..1e3]), len).prop_map(BTreeMap::from_iter)
+    }
+
     proptest! {
         /// Many sources take other ways than a few, which must give the same members and bits.
         #[test]
         fn many_sources_combine_as_defined(
-            sets in vec(btree_map(0u8..24, prop_oneof![Just(f64::INFINITY), -1e3..1e3], 1..12), 1..9),
+            sets in vec(prop_oneof![4 => scores(24, 1..12), 1 => scores(255, 250..300)], 1..9),
             operator in prop_oneof![Just(SetOperator::Union), Just(SetOperator::Difference)],
-            table_count_max in 0u64..60,
+            count_max in prop_oneof![0u64..60, Just(u64::MAX)],
         ) {
             let mut store = Store::new([7; 32]);
             store.set_level(Store::LEVEL_MAX);
@@ -183,7 +193,11 @@ mod tests {
 
             let sources = keys.iter().map(|key| (&key[..], Score::ONE)).collect();
             let combination = Combination { operator, sources, aggregate: Aggregate::Sum };
-            let found: Vec<_> = combination.members_within(|key| store.get(key), false, table_count_max).unwrap().collect();
+            let Some(found) = combination.members_within(|key| store.get(key), false, count_max).unwrap() else {
+                prop_assert!(expected.len() as u64 > count_max);
+                return Ok(());
+            };
+            let found: Vec<_> = found.collect();
             prop_assert_eq!(found.len(), expected.len());
             prop_assert_eq!(found.iter().map(|(name, score)| (name[0], score.get())).collect::<BTreeMap<_, _>>(), expected);
         }

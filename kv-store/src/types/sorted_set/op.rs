@@ -35,7 +35,7 @@ use crate::storage::large::element::ELEMENT_OVERHEAD_BYTES;
 use crate::storage::large::trees::Collection;
 use crate::storage::large::{LargeBuf, LargeRef};
 use crate::storage::packed;
-use crate::types::set::{SetOperator, table_count_max};
+use crate::types::set::SetOperator;
 use crate::types::shared::{QUICK_COUNT_MAX, Reach};
 
 /// Which scores an op leaves as they are. The default sets all.
@@ -265,8 +265,9 @@ impl<'a> SortedSetOp<'a> {
                     |entry| {
                         let room_bytes = entry.room_for(key);
                         let counts = matches!(self, SortedSetOp::Tally(_));
-                        let members =
-                            combination.members_within(|key| entry.live(key), counts, table_count_max(room_bytes))?;
+                        let count_max = Editor::members_count_max(room_bytes);
+                        let members = combination.members_within(|key| entry.live(key), counts, count_max)?;
+                        let members = members.ok_or(Outcome::OutOfMemory)?;
                         entry
                             .editor(Kind::SortedSet)
                             .filled(members.map(|(member, score)| (member, Some(score))), room_bytes)

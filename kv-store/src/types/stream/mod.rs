@@ -2,6 +2,7 @@
 
 mod claimable;
 pub(crate) mod description;
+mod entries;
 mod group;
 mod group_editor;
 pub(crate) mod idempotency;
@@ -22,6 +23,7 @@ use crate::storage::large::{Keyed, LargeRef};
 use crate::storage::stream_records::{self, Consumer, Group, Head, Pending};
 use crate::storage::value::StoredValueRef;
 
+pub(crate) use entries::Entries;
 pub use group::{Claim, Deliveries, GroupOp};
 pub use op::{NewId, StreamOp, Trim, TrimBy};
 pub use removal::References;

@@ -413,8 +413,7 @@ impl Addition<'_, '_> {
         let once = portable.or(given);
         let head = stream.head();
         let id = id.after(head.last, now_ms)?;
-        let encoded =
-            stream_records::encode(|out| fields.iter().fold(out, |out, (field, value)| out.value(field).value(value)));
+        let encoded = stream_records::encode_entry(fields);
         if encoded.len() > VALUE_BYTES_MAX {
             return Err(Outcome::TooLarge);
         }

@@ -19,7 +19,7 @@ use kv_wal::{EntryId, Index, Term};
 
 use crate::base::decimal::Decimal;
 use crate::base::kind::Kind;
-use crate::base::levels::WIDE_HASHES_SINCE;
+use crate::base::levels::WIDE_SINCE;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::ranks::End;
 use crate::base::score::Score;
@@ -55,7 +55,7 @@ impl Replica {
     /// large.
     fn with(kind: Kind, count: usize) -> Replica {
         let mut replica = Replica::new();
-        replica.store.set_level(WIDE_HASHES_SINCE - 1);
+        replica.store.set_level(WIDE_SINCE - 1);
         replica.run(&add(kind, b"k", slices(&numbers(count))));
         replica.store.set_level(Store::LEVEL_MAX);
         replica
@@ -379,7 +379,7 @@ fn events_and_changes_have_kinds_and_versions() {
 
 #[test]
 fn a_prepared_result_is_used_only_while_its_sources_are_the_same() {
-    let names = numbers(600);
+    let names = numbers(800);
     let sources = [&b"a"[..], b"b"];
     let (operator, aggregate) = (SetOperator::Union, Aggregate::Sum);
     let combination = Combination { operator, sources: sources.map(|key| (key, Score::ONE)).to_vec(), aggregate };
@@ -391,9 +391,9 @@ fn a_prepared_result_is_used_only_while_its_sources_are_the_same() {
             let [mut prepared, mut plain] = [(); 2].map(|()| Replica::new());
             let mut kept = Vec::new();
             for replica in [&mut plain, &mut prepared] {
-                replica.run(&add(kind, b"a", slices(&names[..400])));
+                replica.run(&add(kind, b"a", slices(&names[..600])));
                 replica.run(&add(kind, b"b", slices(&names[200..])));
-                assert_eq!(replica.store.combined_count(&op), 800);
+                assert_eq!(replica.store.combined_count(&op), 1200);
                 kept = vec![replica.store.fork().prepare(&op.encode().unwrap())];
                 replica.run(&add(kind, if is_outdated { b"b" } else { b"other" }, vec![b"new"]));
             }

@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 summary: "Returns the encoding that Redis would use for the value.",
                 differs: "The encoding of a string depends only on its value. In Redis it also depends on the command \
                      that wrote it. A collection is a `listpack` or `intset` until it exceeds 128 elements or 2 KiB. \
-                     A hash may have 512 fields if no name or value exceeds 64 bytes.",
+                     A hash may have 512 fields if no name or value exceeds 64 bytes, and a set 512 integers.",
                 run: |_, request| look(request, |stored| Frame::text(encoding(stored))),
                 ..OF_KEY
             },

@@ -190,7 +190,7 @@ const ENCODINGS: [(&str, &str); 7] = [
     ("hash-max-listpack-entries", "512"),
     ("hash-max-ziplist-entries", "512"),
     ("hll-sparse-max-bytes", "3000"),
-    ("set-max-intset-entries", "128"),
+    ("set-max-intset-entries", "512"),
     ("set-max-listpack-entries", "128"),
     ("zset-max-listpack-entries", "128"),
     ("zset-max-ziplist-entries", "128"),
