@@ -1,8 +1,6 @@
 //! The checksum of RDB files and of `DUMP` payloads.
 
-use crc::{CRC_64_REDIS, Crc, Table};
-
-static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+use crc_fast::{CrcAlgorithm, Digest};
 
 pub(crate) fn crc64(bytes: &[u8]) -> u64 {
     crc64_after(0, bytes)
@@ -10,8 +8,7 @@ pub(crate) fn crc64(bytes: &[u8]) -> u64 {
 
 /// The same for bytes that follow others with this checksum.
 pub fn crc64_after(sum: u64, bytes: &[u8]) -> u64 {
-    // The initial value is given before its bits are reversed.
-    let mut digest = CRC.digest_with_initial(sum.reverse_bits());
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc64Redis, sum);
     digest.update(bytes);
     digest.finalize()
 }
@@ -24,5 +21,9 @@ mod tests {
     fn the_checksum_is_that_of_redis() {
         assert_eq!(crc64(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         assert_eq!(crc64_after(crc64(b"1234"), b"56789"), crc64(b"123456789"));
+
+        // Long inputs take other instructions.
+        let long: Vec<u8> = (0..5000u32).map(|at| (at * at) as u8).collect();
+        assert_eq!(crc64_after(7, &long), long.chunks(1).fold(7, crc64_after));
     }
 }
