@@ -353,7 +353,24 @@ fn take_array_header(source: &mut BytesMut, count_max: usize) -> Result<Option<u
 }
 
 /// Takes a header line, `*` or `$` with a number, and returns the number.
+#[inline]
 fn take_header(
+    source: &mut BytesMut,
+    too_long: ProtocolError,
+    invalid: ProtocolError,
+) -> Result<Option<i64>, ProtocolError> {
+    let digit = |byte: u8| i64::from(byte - b'0');
+    let (number, line_bytes) = match source[..] {
+        [_, a @ b'0'..=b'9', b'\r', b'\n', ..] => (digit(a), 4),
+        [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => (10 * digit(a) + digit(b), 5),
+        _ => return take_long_header(source, too_long, invalid),
+    };
+    source.advance(line_bytes);
+    Ok(Some(number))
+}
+
+/// The same for a line that is longer than most, incomplete or invalid.
+fn take_long_header(
     source: &mut BytesMut,
     too_long: ProtocolError,
     invalid: ProtocolError,

@@ -1,5 +1,7 @@
 //! Replicates the ops of this node.
 
+use std::mem;
+
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::WriteError;
@@ -39,9 +41,7 @@ impl Replication {
             return write_owned(replica, commands.collect()).await;
         }
         if rules != Index::ZERO {
-            for op in &mut ops {
-                *op = Op::encode_under(rules, op).into();
-            }
+            put_under(rules, &mut ops);
         }
         self.backend.submit_with_indexes(ops).await
     }
@@ -67,6 +67,22 @@ impl Replication {
 /// The indexes of the entries of those ops that have one.
 pub(crate) fn entries_of(written: &[WriteResult]) -> impl Iterator<Item = Index> {
     written.iter().flatten().map(|(_, index)| *index)
+}
+
+/// Makes the ops name their rules. They then share one allocation.
+fn put_under(rules: Index, ops: &mut [Bytes]) {
+    let mut all = Vec::with_capacity(ops.iter().map(|op| op.len() + UNDER_RULES_BYTES_MAX).sum());
+    let mut lengths = Vec::with_capacity(ops.len());
+    for op in ops.iter_mut() {
+        let start = all.len();
+        write_under(rules, &mem::take(op), &mut all);
+        lengths.push(all.len() - start);
+    }
+
+    let mut all = Bytes::from(all);
+    for (op, length) in ops.iter_mut().zip(lengths) {
+        *op = all.split_to(length);
+    }
 }
 
 fn owned(op: &[u8], ownership: &Ownership, rules: Index) -> OwnedCommand {

@@ -1,8 +1,7 @@
 //! All commands, by name and by number.
 
-use std::collections::HashMap;
-
 use bytes::Bytes;
+use rustc_hash::FxHashMap;
 
 use super::{Flags, Handling, Request, Spec};
 
@@ -13,7 +12,8 @@ const NAME_BYTES_MAX: usize = 32;
 pub struct Catalog {
     commands: &'static [Spec],
     by_number: Vec<&'static Spec>,
-    by_name: HashMap<&'static [u8], &'static Spec>,
+    /// Clients add no names, so they cannot flood a quick hash function.
+    by_name: FxHashMap<&'static [u8], &'static Spec>,
 }
 
 impl Catalog {
