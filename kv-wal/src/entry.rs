@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
 /// Bytes before the payload.
@@ -201,14 +201,17 @@ impl Entry {
         assert!(payload_bytes <= PAYLOAD_BYTES_MAX, "the payload exceeds the limit of the encoding");
         assert!(buffer.is_empty(), "the buffer must be empty: each entry is split off when it is encoded");
         buffer.reserve(HEADER_BYTES + payload_bytes);
-        buffer.put_u32_le(payload_bytes as u32);
-        buffer.put_u32_le(0);
-        buffer.put_u64_le(id.index.get());
-        buffer.put_u64_le(id.term.get());
-        buffer.put_u64_le(stamp_ms);
-        buffer.put_u8(kind.0);
-        payload.iter().for_each(|part| buffer.put_slice(part));
-        let crc = checksum(buffer);
+        let mut header = [kind.0; HEADER_BYTES];
+        // The length also stands in for the checksum, which then covers one run of bytes.
+        header[..4].copy_from_slice(&(payload_bytes as u32).to_le_bytes());
+        header.copy_within(..4, 4);
+        header[8..16].copy_from_slice(&id.index.get().to_le_bytes());
+        header[16..24].copy_from_slice(&id.term.get().to_le_bytes());
+        header[24..32].copy_from_slice(&stamp_ms.to_le_bytes());
+        buffer.extend_from_slice(&header);
+        payload.iter().for_each(|part| buffer.extend_from_slice(part));
+
+        let crc = crc32c::crc32c(&buffer[4..]);
         buffer[4..8].copy_from_slice(&crc.to_le_bytes());
         Entry { frame: buffer.split().freeze() }
     }
