@@ -8,7 +8,8 @@
 //! The keys that a script reads are known only from its [trace](crate::jobs::trace). They are
 //! noted before its reply is sent, and the history of events says which have changed since.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
@@ -67,7 +68,11 @@ impl OwnWrites {
         for entry in others.chunk_by(|one, next| one.0 == next.0) {
             let keys = entry.iter().map(|(_, key)| key).filter(|key| told.insert(Bytes::clone(key)));
             if is_broadcast {
-                self.cache.broadcast(&self.pubsub.connections, keys.map(|key| (key, None)));
+                self.cache.broadcast(
+                    &self.pubsub.connections,
+                    keys.map(|key| (key, None)),
+                    &mut Invalidation::default(),
+                );
             } else {
                 keys.for_each(|key| caches.tell_and_forget(&self.pubsub.connections, &self.cache, key));
             }
@@ -292,8 +297,9 @@ impl Caches {
         if changed.is_empty() {
             return;
         }
+        let mut last = Invalidation::default();
         for cache in self.broadcast.iter().filter_map(Weak::upgrade) {
-            cache.broadcast(connections, changed.iter().map(|(key, entry)| (key, *entry)));
+            cache.broadcast(connections, changed.iter().map(|(key, entry)| (key, *entry)), &mut last);
         }
     }
 
@@ -318,6 +324,34 @@ impl Caches {
     }
 }
 
+/// The letters that invalidate some keys, or all. Their receivers share them.
+#[derive(Default)]
+struct Invalidation {
+    keys: Option<Vec<Bytes>>,
+    push: OnceCell<Arc<Letter>>,
+    message: OnceCell<Arc<Letter>>,
+}
+
+impl Invalidation {
+    fn of(keys: Option<Vec<Bytes>>) -> Invalidation {
+        Invalidation { keys, ..Invalidation::default() }
+    }
+
+    fn as_push(&self) -> &Arc<Letter> {
+        self.push.get_or_init(|| Letter::new(vec![Frame::text("invalidate"), self.frame()]))
+    }
+
+    /// For a subscriber with RESP2.
+    fn as_message(&self) -> &Arc<Letter> {
+        let items = || vec![Frame::text("message"), Frame::text("__redis__:invalidate"), self.frame()];
+        self.message.get_or_init(|| Letter::new(items()))
+    }
+
+    fn frame(&self) -> Frame {
+        self.keys.as_ref().map_or(Frame::Null, |keys| Frame::Array(keys.iter().cloned().map(Frame::Bulk).collect()))
+    }
+}
+
 impl Cache {
     /// Holds an invalidation back if its entry may be one of the client's own. Returns whether it
     /// has.
@@ -329,41 +363,48 @@ impl Cache {
 
     /// Invalidates the changed keys that have one of its prefixes, unless they are
     /// [held](Cache::hold). As in Redis, each prefix gets one message, with its keys in order.
-    fn broadcast<'a>(&self, connections: &Connections, changed: impl Iterator<Item = (&'a Bytes, Option<Index>)>) {
-        let mut by_prefix = BTreeMap::<Bytes, BTreeSet<&Bytes>>::new();
+    /// `last` is what another cache was sent, which is often the same.
+    fn broadcast<'a>(
+        &self,
+        connections: &Connections,
+        changed: impl Iterator<Item = (&'a Bytes, Option<Index>)>,
+        last: &mut Invalidation,
+    ) {
+        let mut told = Vec::new();
         let prefixes = self.prefixes.lock();
         for (key, entry) in changed {
             if let Some(prefix) = prefixes.iter().find(|prefix| key.starts_with(prefix))
                 && !self.hold(entry, key)
             {
-                by_prefix.entry(prefix.clone()).or_default().insert(key);
+                told.push((prefix.clone(), key));
             }
         }
         drop(prefixes);
 
-        for keys in by_prefix.into_values() {
-            self.send(connections, Frame::Array(keys.into_iter().cloned().map(Frame::Bulk).collect()));
+        told.sort_unstable();
+        told.dedup();
+        for keys in told.chunk_by(|one, next| one.0 == next.0) {
+            let keys = keys.iter().map(|(_, key)| *key);
+            if !last.keys.as_ref().is_some_and(|last| last.iter().eq(keys.clone())) {
+                *last = Invalidation::of(Some(keys.cloned().collect()));
+            }
+            self.send(connections, last);
         }
     }
 
     /// Invalidates a key, or all.
     fn tell(&self, connections: &Connections, key: Option<&Bytes>) {
-        self.send(connections, key.map_or(Frame::Null, |key| Frame::Array(vec![Frame::Bulk(key.clone())])));
+        self.send(connections, &Invalidation::of(key.map(|key| vec![key.clone()])));
     }
 
-    fn send(&self, connections: &Connections, keys: Frame) {
+    fn send(&self, connections: &Connections, invalidation: &Invalidation) {
         let redirect = u64::try_from(self.connection.activity.redirect.load(Relaxed)).ok().filter(|id| *id > 0);
-        let (to, items) = match redirect.map(|id| connections.get(id)) {
-            None => (Arc::clone(&self.connection), vec![Frame::text("invalidate"), keys]),
-            Some(Some(other)) if has_pushes(&other) => (other, vec![Frame::text("invalidate"), keys]),
-            Some(Some(other)) if is_subscriber(&other) => {
-                let items = vec![Frame::text("message"), Frame::text("__redis__:invalidate"), keys];
-                return connections.post(&other, &Letter::new(items));
-            }
-            Some(_) => return self.report_broken_redirect(connections),
-        };
-        if has_pushes(&to) {
-            connections.post(&to, &Letter::new(items));
+        match redirect.map(|id| connections.get(id)) {
+            None if has_pushes(&self.connection) => connections.post(&self.connection, invalidation.as_push()),
+            None => {}
+            Some(Some(other)) if has_pushes(&other) => connections.post(&other, invalidation.as_push()),
+            Some(Some(other)) if is_subscriber(&other) => connections.post(&other, invalidation.as_message()),
+            Some(_) => self.report_broken_redirect(connections),
         }
     }
 
