@@ -9,12 +9,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use kv_node_util::test_times::time_for_tests;
 use kv_repl::changes::KeyTracker;
 use kv_store::values::list::ListRef;
@@ -85,8 +85,8 @@ pub(crate) struct QueuePosition<'a> {
     number: u64,
     /// When it has begun to wait, by the replicated clock.
     since_ms: u64,
-    /// The queue of each key.
-    names: Vec<Bytes>,
+    /// The queue of each key. A client that need not wait hashes few of these names.
+    names: Vec<OnceLock<Bytes>>,
     shown: Vec<Present>,
 }
 
@@ -165,22 +165,19 @@ impl Wanted {
         }
     }
 
-    /// For each key, a name of a fixed length.
-    fn queue_names(&self) -> Vec<Bytes> {
-        let common = Sha256::new().chain_update([self.kind as u8]).chain_update(self.space.get().to_le_bytes());
-        let common = common.chain_update((self.group.len() as u64).to_le_bytes()).chain_update(&self.group);
+    /// The name of the queue of a key, which has a fixed length.
+    fn queue_name(&self, key: &[u8]) -> Bytes {
+        let name = Sha256::new().chain_update([self.kind as u8]).chain_update(self.space.get().to_le_bytes());
+        let name = name.chain_update((self.group.len() as u64).to_le_bytes()).chain_update(&self.group);
         // Consumers that claim have queues of their own, because only the first of a queue looks.
-        let common = self.claims_idle_ms.into_iter().fold(common, |name, ms| name.chain_update(ms.to_le_bytes()));
-        self.keys
-            .iter()
-            .map(|key| [&[TOPIC], &common.clone().chain_update(key).finalize()[..16]].concat().into())
-            .collect()
+        let name = self.claims_idle_ms.into_iter().fold(name, |name, ms| name.chain_update(ms.to_le_bytes()));
+        [&[TOPIC], &name.chain_update(key).finalize()[..16]].concat().into()
     }
 }
 
 impl<'a> QueuePosition<'a> {
     pub(crate) fn new(waiters: &'a Waiters, wanted: &'a Wanted) -> QueuePosition<'a> {
-        let names = wanted.queue_names();
+        let names = vec![OnceLock::new(); wanted.keys.len()];
         let since_ms = waiters.replication.backend.clock_ms();
         let mut queues = waiters.queues.lock();
         queues.places_count += wanted.keys.len() as u64;
@@ -190,12 +187,23 @@ impl<'a> QueuePosition<'a> {
     /// Tells the other nodes that this client waits, unless it has done so.
     pub(crate) fn show(&mut self) {
         if self.shown.is_empty() {
-            self.shown = self.names.iter().map(|name| self.waiters.presence.add(self.topic(name).into())).collect();
+            self.shown =
+                (0..self.names.len()).map(|at| self.waiters.presence.add(self.topic(self.name(at)).into())).collect();
         }
+    }
+
+    fn name(&self, at: usize) -> &Bytes {
+        self.names[at].get_or_init(|| self.wanted.queue_name(&self.wanted.keys[at]))
     }
 
     fn topic(&self, name: &[u8]) -> Vec<u8> {
         [name, &self.since_ms.to_be_bytes()].concat()
+    }
+
+    /// Takes its turn if it need not wait for it. It follows no key that has no elements.
+    pub(crate) fn turn_now(&self) -> Option<Claim<'_>> {
+        let has_elements = |at: &usize| self.wanted.available(&self.waiters.replication, &self.wanted.keys[*at]) > 0;
+        (0..self.names.len()).filter(has_elements).find_map(|at| self.turn_at(at).now_or_never())
     }
 
     /// Waits until one of the keys has elements for this client. Cancel safe.
@@ -210,7 +218,7 @@ impl<'a> QueuePosition<'a> {
 
     async fn turn_at(&self, at: usize) -> Claim<'_> {
         let QueuePosition { waiters, wanted, .. } = self;
-        let name = &self.names[at];
+        let name = self.name(at);
         let key = &self.wanted.keys[at];
         // A key may be named twice.
         let number = self.number - at as u64;

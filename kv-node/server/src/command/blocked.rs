@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use kv_node_resp::{Frame, FrameExt};
 use kv_store::values::stream::StreamOutcome;
 use kv_store::{Kind, Outcome};
@@ -152,7 +151,7 @@ impl Blocked {
         let mut checked_at = Instant::now();
         loop {
             if std::mem::take(&mut may_take_at_once)
-                && let Some(_claim) = place.turn().now_or_never()
+                && let Some(_claim) = place.turn_now()
             {
                 if let Some(taken) = self.submit(op).await? {
                     return Ok(taken);
