@@ -1,6 +1,7 @@
 //! Every message that this node applies, once and in the order of the log.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -63,6 +64,7 @@ pub enum FeedCause {
 /// ```
 pub struct Feed {
     queue: Arc<Queue>,
+    wants_changes: Arc<AtomicBool>,
     _listening: Option<Listening>,
 }
 
@@ -76,7 +78,6 @@ struct Queue {
 struct Waiting {
     items: Vec<(Index, FeedItem, FeedCause)>,
     bytes: usize,
-    wants_changes: bool,
 }
 
 impl Feed {
@@ -88,8 +89,9 @@ impl Feed {
     /// With a channel, the feed has only the messages of that channel.
     pub(super) fn begin(history: &History, channel: Option<Bytes>) -> Feed {
         let queue = Arc::<Queue>::default();
-        let listening = history.add_feed(Feeding(Arc::downgrade(&queue)), channel);
-        Feed { queue, _listening: listening }
+        let wants_changes = Arc::<AtomicBool>::default();
+        let feeding = Feeding { queue: Arc::downgrade(&queue), wants_changes: Arc::clone(&wants_changes) };
+        Feed { queue, wants_changes, _listening: history.add_feed(feeding, channel) }
     }
 
     /// Takes the items that wait.
@@ -118,7 +120,7 @@ impl Feed {
 
     /// Sets whether it also reports the keys that entries change from now on.
     pub fn report_changes(&self, is_wanted: bool) {
-        self.queue.waiting.lock().wants_changes = is_wanted;
+        self.wants_changes.store(is_wanted, Ordering::SeqCst);
     }
 }
 
@@ -171,16 +173,25 @@ impl Feeds {
 }
 
 /// The applier's end of a feed.
-pub(super) struct Feeding(Weak<Queue>);
+pub(super) struct Feeding {
+    queue: Weak<Queue>,
+    /// Beside the queue, so that an entry without news for the feed takes no lock.
+    wants_changes: Arc<AtomicBool>,
+}
 
 impl Feeding {
     /// Adds what an entry has done. Returns whether the feed still exists.
     fn add(&self, index: Index, events: Option<&Events>, messages: &[Message]) -> bool {
         visits::note();
-        let Some(queue) = self.0.upgrade() else { return false };
+        let events = events.filter(|_| self.wants_changes.load(Ordering::SeqCst));
+        if events.is_none() && messages.is_empty() {
+            return self.queue.strong_count() > 0;
+        }
+
+        let Some(queue) = self.queue.upgrade() else { return false };
         let waiting = &mut *queue.waiting.lock();
         let was_empty = waiting.items.is_empty();
-        if let Some(events) = events.filter(|_| waiting.wants_changes) {
+        if let Some(events) = events {
             events.iter().for_each(|event| match event {
                 Event::Changed { space, key, new, .. } => {
                     let cause = if new.is_automatic() { FeedCause::Automatic } else { FeedCause::Op };
@@ -200,7 +211,7 @@ impl Feeding {
     }
 
     fn add_gap(&self) {
-        if let Some(queue) = self.0.upgrade() {
+        if let Some(queue) = self.queue.upgrade() {
             queue.waiting.lock().push(Index::ZERO, FeedItem::Gap, FeedCause::Op);
             queue.news.notify_one();
         }
