@@ -97,7 +97,8 @@ fn collections(outcome: &Outcome) -> impl Iterator<Item = StoredValueRef<'_>> {
 fn add_elements(stored: &mut StoredValue, reader: &mut Reader<'_>) -> Option<()> {
     let seen_ms = reader.varint()?;
     let mut store = Store::new([0; 32]);
-    store.set_level(LEVEL);
+    // At an earlier level, a wide hash would lose its order.
+    store.set_level(Store::LEVEL_MAX);
     for index in 1..=reader.varint()? {
         if store.apply(Index::new(index), seen_ms, read_bytes(reader)?).is_failure() {
             return None;

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 
 use super::*;
 use crate::base::levels::{LONG_HASHES_SINCE, WIDE_SINCE};
-use crate::description::{Extent, describe};
+use crate::description::{Extent, describe, whole_outcome};
 use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
 use crate::storage::digest::HashFunction;
 use crate::storage::packed::{self};
@@ -70,6 +70,11 @@ fn check_order(level: u16, expected_versions: [u8; 2]) {
     let stored = replica.store.get(b"k").unwrap();
     describe(stored, Extent::Whole, &mut |piece| piece.for_each_op(b"k", Store::LEVEL_MAX, 0, &mut run)).unwrap();
     assert_eq!(order(&described.store), names);
+
+    let mut recalled = Vec::new();
+    whole_outcome::encode(&Outcome::Value(Some(stored.to_stored_with_elements())), &mut recalled);
+    let Some(Outcome::Value(Some(recalled))) = whole_outcome::decode(&recalled.into()) else { panic!("it is a value") };
+    assert!(HashRef::of(Some(recalled.as_ref())).unwrap().iter().map(|(name, _)| name).eq(slices(&names)));
 
     for function in [HashFunction::Sha256, HashFunction::Highway] {
         let value = Some(function.name().as_bytes());
