@@ -62,7 +62,7 @@ pub(crate) enum Body {
 }
 
 /// Shorter values are copied by `value_bytes`, even if they have an allocation of their own.
-const SHARED_BYTES_MIN: usize = 4096;
+pub(crate) const SHARED_BYTES_MIN: usize = 4096;
 
 impl<'a> StoredValueRef<'a> {
     pub(crate) const fn new(value: &'a [u8], version: Version, created: Index, deadline_ms: Option<u64>) -> Self {

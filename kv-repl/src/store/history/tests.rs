@@ -1,3 +1,5 @@
+use kv_store::values::End;
+use kv_store::values::list::ListOp;
 use kv_store::{Condition, Expiry, Op};
 
 use super::*;
@@ -222,4 +224,54 @@ fn an_entry_visits_only_the_element_watches_of_its_keys() {
     drop(tails);
     observed.set(1, "other", 1);
     assert!(!observed.history.wants_mutations.load(Ordering::Relaxed));
+}
+
+#[test]
+fn a_watch_resumes_across_a_swap_that_nobody_has_watched() {
+    // The keys of the first are kept as a tree, and those of the second are listed.
+    for value_bytes in [1, 1000] {
+        let mut observed = Observed::new(1 << 20);
+        observed.history.make_permanent();
+        for name in names() {
+            observed.set(1, str::from_utf8(&name).unwrap(), value_bytes);
+        }
+        let before = observed.state.machine.get(b"007").unwrap().to_stored();
+        let swap = Op::SwapSpaces { a: Space::ZERO, b: Space::new(1) };
+        observed.run(swap.clone());
+        observed.run(swap);
+        observed.set(1, "007", 2);
+
+        let watch = observed.subscribe("007", true);
+        watch.seek(Index::new(102));
+        let Ok(Part::Updates(updates)) = watch.read() else { panic!("the history has these entries") };
+        let change = |old, new| vec![KeyChange::new("007".into(), old, new)];
+        assert_eq!(updates[0].changes, change(Some(before.clone()), None));
+        assert_eq!(updates[1].changes, change(None, Some(before)));
+        assert_eq!(updates.len(), 3);
+    }
+}
+
+#[test]
+fn a_swap_of_a_large_collection_pushes_out_no_events() {
+    let mut observed = Observed::new(100_000);
+    let watch = observed.subscribe("", true);
+    let values = vec![&[7; 1000][..]; 60];
+    observed.run(ListOp::Push { end: End::Back, values, if_present: false }.on(b"list"));
+    for _ in 0..4 {
+        observed.run(Op::SwapSpaces { a: Space::ZERO, b: Space::new(1) });
+    }
+    assert_eq!(read_all(&watch), Ok(vec![2, 3, 4, 5, 6]));
+}
+
+/// They share their memory with the store, as large values do, but count as events.
+#[test]
+fn values_of_a_few_kilobytes_outlast_large_ones_and_keep_to_the_limit() {
+    let mut observed = Observed::new(200_000);
+    let watch = observed.subscribe("k", true);
+    observed.set(2, "k", 5000);
+    observed.set(20, "large", 10 * LARGE);
+    assert_eq!(read_all(&watch), Ok(vec![2, 3]));
+
+    observed.set(21, "k", 5000);
+    assert!(read_all(&watch).is_err());
 }

@@ -1,8 +1,8 @@
 //! Events: what apply has changed, recorded while it happens.
 //!
 //! They are packed into one buffer, so that recording allocates nothing. Large values are kept as
-//! handles beside it. So is the tree of a space whose keys all come or go: only a reader lists them.
-//! Events exist only in memory.
+//! handles beside it. So is the tree of a space whose many keys all come or go: only a reader
+//! lists them. Events exist only in memory.
 //!
 //! ```text
 //! event := kind:u8  space:u32  [key length:u32  key  side  side]
@@ -25,7 +25,7 @@ use crate::base::wire::Reader;
 use crate::keyspace::read_view::ReadView;
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
 use crate::storage::tree::Tree;
-use crate::storage::value::{KEY_OVERHEAD_BYTES, StoredValue, StoredValueRef};
+use crate::storage::value::{KEY_OVERHEAD_BYTES, SHARED_BYTES_MIN, StoredValue, StoredValueRef};
 
 const CHANGED: u8 = 0;
 const UNLISTED_REMOVED: u8 = 1;
@@ -33,6 +33,11 @@ const UNLISTED_ADDED: u8 = 2;
 const CHANGED_AUTOMATICALLY: u8 = 3;
 const ALL_REMOVED: u8 = 4;
 const ALL_ADDED: u8 = 5;
+
+/// Up to so many pairs of a space are listed at once, unless they are small on average. Their tree
+/// could take much more room than their events, which lack the elements of collections.
+const LISTED_COUNT_MAX: u64 = 1024;
+const SMALL_PAIR_BYTES_MAX: u64 = 384;
 
 const ABSENT: u8 = 0;
 const OMITTED: u8 = 1;
@@ -64,6 +69,13 @@ pub enum Event<'a> {
         /// Whether they were added. Otherwise they were removed, or have expired.
         are_added: bool,
     },
+}
+
+impl<'a> Event<'a> {
+    fn changed(space: Space, key: &'a [u8], sides: [Side<'a>; 2], is_automatic: bool) -> Event<'a> {
+        let [old, new] = sides.map(|side| Recorded { side, is_automatic });
+        Event::Changed { space, key, old, new }
+    }
 }
 
 /// One side of a change.
@@ -127,8 +139,8 @@ pub struct Events {
     /// One for each side with a handle and for each whole space, in their order.
     large: Vec<Handle>,
     large_bytes: usize,
-    /// The size of the whole spaces.
-    spaces_bytes: usize,
+    /// The size of what the other handles keep.
+    kept_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -151,14 +163,24 @@ impl WholeSpace {
         (total.bytes + total.count * KEY_OVERHEAD_BYTES) as usize
     }
 
-    fn events(&self, space: Space, are_added: bool) -> impl Iterator<Item = Event<'_>> {
+    fn changes(&self, are_added: bool) -> impl Iterator<Item = (&[u8], [Side<'_>; 2])> {
         let live = self.tree.range(b"", None).filter(|(_, stored)| !stored.is_expired(self.clock_ms));
         live.map(move |(key, stored)| {
-            let [absent, present] =
-                [Side::Absent, Side::Inline(stored)].map(|side| Recorded { side, is_automatic: false });
-            let (old, new) = if are_added { (absent, present) } else { (present, absent) };
-            Event::Changed { space, key, old, new }
+            let present = Side::Inline(stored);
+            (key, if are_added { [Side::Absent, present] } else { [present, Side::Absent] })
         })
+    }
+}
+
+impl Handle {
+    /// What it counts as a part of the events, and what as a large value.
+    fn sizes(&self) -> (usize, usize) {
+        match self {
+            Handle::Value(value) if value.len() >= CHUNKED_BYTES_MIN => (0, value.len()),
+            Handle::Value(value) => (value.len(), 0),
+            Handle::ForgottenValue => (0, 0),
+            Handle::Space(whole) => (whole.bytes(), 0),
+        }
     }
 }
 
@@ -182,7 +204,7 @@ impl Events {
 
     /// Its size, without large values.
     pub fn bytes(&self) -> usize {
-        self.packed.len() + self.large.len() * size_of::<Handle>() + self.spaces_bytes
+        self.packed.len() + self.large.len() * size_of::<Handle>() + self.kept_bytes
     }
 
     /// The size of its large values, which it may share with the store.
@@ -211,15 +233,17 @@ impl Events {
         let mut listing = None;
         std::iter::from_fn(move || {
             loop {
-                if let Some(event) = listing.as_mut().and_then(Iterator::next) {
-                    return Some(event);
+                if let Some((space, changes)) = &mut listing
+                    && let Some((key, sides)) = Iterator::next(changes)
+                {
+                    return Some(Event::changed(*space, key, sides, false));
                 }
                 let kind = reader.u8()?;
                 let space = Space::new(reader.u32()?);
                 match kind {
                     ALL_ADDED | ALL_REMOVED => {
                         let Handle::Space(whole) = large.next()? else { return None };
-                        listing = Some(Box::new(whole.events(space, kind == ALL_ADDED)));
+                        listing = Some((space, Box::new(whole.changes(kind == ALL_ADDED))));
                     }
                     UNLISTED_ADDED | UNLISTED_REMOVED => {
                         return Some(Event::Unlisted { space, are_added: kind == UNLISTED_ADDED });
@@ -227,9 +251,7 @@ impl Events {
                     _ => {
                         let key = read_bytes(&mut reader)?;
                         let sides = [read_side(&mut reader, &mut large)?, read_side(&mut reader, &mut large)?];
-                        let is_automatic = kind == CHANGED_AUTOMATICALLY;
-                        let [old, new] = sides.map(|side| Recorded { side, is_automatic });
-                        return Some(Event::Changed { space, key, old, new });
+                        return Some(Event::changed(space, key, sides, kind == CHANGED_AUTOMATICALLY));
                     }
                 }
             }
@@ -241,7 +263,7 @@ impl Events {
         self.packed.extend_from_slice(&other.packed);
         self.large.append(&mut other.large);
         self.large_bytes += other.large_bytes;
-        self.spaces_bytes += other.spaces_bytes;
+        self.kept_bytes += other.kept_bytes;
         other.clear();
     }
 
@@ -251,7 +273,7 @@ impl Events {
         self.packed.clear();
         self.large.clear();
         self.large_bytes = 0;
-        self.spaces_bytes = 0;
+        self.kept_bytes = 0;
         if self.packed.capacity() > KEPT_BYTES_MAX {
             *self = Events::default();
         }
@@ -266,7 +288,7 @@ impl Events {
 
     /// Releases the large values. Their events stay, without these keys.
     pub fn forget_large_values(&mut self) {
-        for handle in self.large.iter_mut().filter(|handle| matches!(handle, Handle::Value(_))) {
+        for handle in self.large.iter_mut().filter(|handle| handle.sizes().1 > 0) {
             *handle = Handle::ForgottenValue;
         }
         self.large_bytes = 0;
@@ -274,29 +296,33 @@ impl Events {
 
     fn truncate(&mut self, end: EventsPosition) {
         self.packed.truncate(end.packed);
-        for handle in self.large.drain(end.large..) {
-            match handle {
-                Handle::Value(value) => self.large_bytes -= value.len(),
-                Handle::ForgottenValue => {}
-                Handle::Space(whole) => self.spaces_bytes -= whole.bytes(),
-            }
+        for (kept_bytes, large_bytes) in self.large.drain(end.large..).map(|handle| handle.sizes()) {
+            self.kept_bytes -= kept_bytes;
+            self.large_bytes -= large_bytes;
         }
     }
 
+    fn keep(&mut self, handle: Handle) {
+        let (kept_bytes, large_bytes) = handle.sizes();
+        self.kept_bytes += kept_bytes;
+        self.large_bytes += large_bytes;
+        self.large.push(handle);
+    }
+
     fn put_head(&mut self, kind: u8, space: Space) {
-        self.packed.push(kind);
-        self.packed.extend(space.get().to_le_bytes());
+        let [a, b, c, d] = space.get().to_le_bytes();
+        self.packed.extend_from_slice(&[kind, a, b, c, d]);
     }
 
     fn put_bytes(&mut self, bytes: &[u8]) {
-        self.packed.extend((bytes.len() as u32).to_le_bytes());
+        self.packed.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
         self.packed.extend_from_slice(bytes);
     }
 
     fn put_pair(&mut self, stored: &StoredValueRef<'_>) {
-        let is_large = stored.value.len() >= CHUNKED_BYTES_MIN;
+        let is_shared = stored.value.len() >= SHARED_BYTES_MIN;
         let mut head = match stored.kind() {
-            Kind::String => [if is_large { HANDLE } else { INLINE }; 29],
+            Kind::String => [if is_shared { HANDLE } else { INLINE }; 29],
             kind => [COLLECTION + kind as u8; 29],
         };
         head[1..9].copy_from_slice(&stored.version.index.get().to_le_bytes());
@@ -304,9 +330,8 @@ impl Events {
         head[13..21].copy_from_slice(&stored.created.get().to_le_bytes());
         head[21..].copy_from_slice(&stored.deadline_ms.unwrap_or(0).to_le_bytes());
         self.packed.extend_from_slice(&head);
-        if is_large {
-            self.large.push(Handle::Value(stored.value_bytes()));
-            self.large_bytes += stored.value.len();
+        if is_shared {
+            self.keep(Handle::Value(stored.value_bytes()));
         } else {
             self.put_bytes(stored.value);
         }
@@ -369,13 +394,17 @@ pub(crate) struct Recorder {
     watched: Watched,
     /// The watched keys whose large value this entry has kept, each with the start of that event.
     pending: BTreeMap<(Space, Bytes), usize>,
+    /// How many keys of whole spaces this entry has listed. Expired ones take time too, although
+    /// they have no events.
+    listed_count: u64,
     /// Whether expiry or eviction causes the present changes.
     pub(crate) is_automatic: bool,
 }
 
 impl Recorder {
     pub(crate) fn new(events: Events, bytes_max: usize, watched: Watched) -> Recorder {
-        Recorder { events, messages: Vec::new(), bytes_max, watched, pending: BTreeMap::new(), is_automatic: false }
+        let pending = BTreeMap::new();
+        Recorder { events, messages: Vec::new(), bytes_max, watched, pending, listed_count: 0, is_automatic: false }
     }
 
     /// Whether this many more bytes fit.
@@ -413,6 +442,7 @@ impl Recorder {
 
     /// Adds the final pairs of the watched keys that the entry has changed in place.
     pub(crate) fn finish_entry(&mut self, state: &ReadView) {
+        self.listed_count = 0;
         while let Some(((space, key), _)) = self.pending.pop_first() {
             self.put(space, &key, [Side::Omitted, state.get_in(space, &key).map_or(Side::Absent, Side::Inline)]);
         }
@@ -443,12 +473,18 @@ impl Recorder {
             return;
         }
         let whole = WholeSpace { tree: tree.clone(), clock_ms };
-        if !self.has_room(whole.bytes() as u64) {
+        let bytes = whole.bytes() as u64;
+        let count = tree.total().count;
+        if !self.has_room(self.listed_count * KEY_OVERHEAD_BYTES + bytes) {
             return self.unlisted(space, are_added);
         }
-        self.events.put_head(if are_added { ALL_ADDED } else { ALL_REMOVED }, space);
-        self.events.spaces_bytes += whole.bytes();
-        self.events.large.push(Handle::Space(Box::new(whole)));
+
+        if count > LISTED_COUNT_MAX || bytes <= count * SMALL_PAIR_BYTES_MAX {
+            self.events.put_head(if are_added { ALL_ADDED } else { ALL_REMOVED }, space);
+            return self.events.keep(Handle::Space(Box::new(whole)));
+        }
+        self.listed_count += count;
+        whole.changes(are_added).for_each(|(key, sides)| self.put(space, key, sides));
     }
 
     pub(crate) fn unlisted(&mut self, space: Space, are_added: bool) {

@@ -193,7 +193,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: REMOVE_FAST,
         categories: Some(&[Category::Keyspace, Category::Dangerous]),
         since: "4.0.0",
-        complexity: "O(1), or O(n) while clients block, watch or track keys",
+        complexity: "O(1), plus each key while clients block, watch or track keys",
         summary: "Exchanges the keys of two databases.",
         arguments: &[Argument::integer("index1"), Argument::integer("index2")],
         reach: Reach::Databases,
