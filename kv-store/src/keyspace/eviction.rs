@@ -135,8 +135,8 @@ pub fn limit_for_floor(store: &Store) -> Option<u64> {
 impl Store {
     /// The policy in force. Below feature level 4 the setting has no effect.
     pub fn eviction_policy(&self) -> EvictionPolicy {
-        let name = self.setting(EVICTION_SETTING).filter(|_| self.level() >= EVICTION_SINCE);
-        name.and_then(|name| EvictionPolicy::of_name(name)).unwrap_or_default()
+        let settings = self.settings.as_ref().filter(|_| self.level() >= EVICTION_SINCE);
+        settings.map(|settings| settings.eviction_policy).unwrap_or_default()
     }
 
     /// The size above which writes that need more memory are refused, or
@@ -208,6 +208,28 @@ impl Store {
         count: usize,
         mut seed: u64,
     ) -> impl Iterator<Item = (Space, &[u8], StoredValueRef<'_>)> {
+        self.candidates_at(move |total| (0..count).filter_map(move |_| split_mix(&mut seed).checked_rem(total)))
+    }
+
+    /// Like [`eviction_candidates`](Store::eviction_candidates), but it draws one key from each of
+    /// `count` equal ranges. So no place is drawn twice, and the memory is read in order.
+    pub fn eviction_sample(
+        &self,
+        count: usize,
+        mut seed: u64,
+    ) -> impl Iterator<Item = (Space, &[u8], StoredValueRef<'_>)> {
+        self.candidates_at(move |total| {
+            let count = total.min(count as u64);
+            let start_of = move |range: u64| (u128::from(range) * u128::from(total) / u128::from(count)) as u64;
+            (0..count).map(move |at| start_of(at) + split_mix(&mut seed) % (start_of(at + 1) - start_of(at)))
+        })
+    }
+
+    /// `places` gets the number of keys or expiry times, and returns numbers below it.
+    fn candidates_at<I: Iterator<Item = u64>>(
+        &self,
+        places: impl FnOnce(u64) -> I,
+    ) -> impl Iterator<Item = (Space, &[u8], StoredValueRef<'_>)> {
         let evictable @ Evictable { policy, .. } = self.evictable();
         let sizes: Vec<(Space, u64)> = match policy.is_volatile() {
             true => self.expiries().map(|(space, expiry)| (space, expiry.len())).collect(),
@@ -220,8 +242,7 @@ impl Store {
             total += size;
             ends.push((space, total));
         }
-        (0..count).filter_map(move |_| {
-            let drawn = split_mix(&mut seed).checked_rem(total)?;
+        places(total).filter_map(move |drawn| {
             let (space, end) = ends[ends.partition_point(|(_, end)| *end <= drawn)];
             let tree = self.tree_of(space)?;
             let rank = end - drawn - 1;

@@ -46,10 +46,10 @@ impl Store {
         next.is_some_and(|(key, _)| key.starts_with(LEASE_PREFIX))
     }
 
-    /// Whether all these expiry times of a space are those of leases. Each entry asks this, so the
-    /// answer is `false` if there are many leases.
+    /// Whether all these expiry times of a space, which has some, are those of leases. Each entry
+    /// asks this, so the answer is `false` if there are many leases.
     pub(super) fn expire_only_with_leases(&self, space: Space, expiry: &ExpiryIndex) -> bool {
-        if space != Space::ZERO || self.level() < PINNED_SINCE {
+        if space != Space::ZERO || self.level() < PINNED_SINCE || !self.has_leases() {
             return false;
         }
         let mut times = expiry.times_from_last();

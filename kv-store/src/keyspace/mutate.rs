@@ -252,7 +252,15 @@ impl Store {
 
     /// Removes up to `most` expired keys and fields in order of expiry time, space and key. Returns
     /// how many.
+    #[inline]
     pub(crate) fn remove_expired(&mut self, most: usize) -> usize {
+        let is_due = |first_ms: u64| first_ms <= self.state.clock_ms;
+        let has_expired = self.expiry.first_ms().is_some_and(is_due)
+            || self.other_expiry.summary().is_some_and(|(first_ms, _)| is_due(first_ms));
+        if has_expired { self.remove_due(most) } else { 0 }
+    }
+
+    fn remove_due(&mut self, most: usize) -> usize {
         let selected = self.state.selected;
         let mut count = 0;
         while count < most

@@ -64,8 +64,8 @@ pub struct ReadView {
     pub(crate) others: SpaceMap<KeyTree>,
     /// Whether it has ever had what only files of level 4 can hold: other spaces or chunked values.
     pub(crate) is_extended: bool,
-    /// The highest [level](crate::storage::packed::level) of the packed hashes that it has ever
-    /// had.
+    /// The highest [level](crate::storage::packed::level) of the packed collections that it has
+    /// ever had.
     pub(crate) packed_level: u16,
     pub(crate) clock_ms: u64,
     pub(crate) memory_limit_bytes: Option<u64>,

@@ -21,7 +21,9 @@ use bytes::Bytes;
 use kv_wal::Index;
 use sha2::{Digest as _, Sha256};
 
+use super::eviction::{EVICTION_SETTING, EvictionPolicy};
 use super::formula::{MEMORY_FORMULA_SETTING, MemoryFormula};
+use super::journal::message::{NOTICES_SETTING, NoticesSetting};
 use super::rehash::HASH_FUNCTION_SETTING;
 use crate::base::hand_over::HandOver;
 use crate::base::limits::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
@@ -44,8 +46,10 @@ pub(crate) struct Settings {
     /// after a later one of the same client was refused.
     rules: Index,
     hash: [u8; 32],
-    /// Parsed once, because each write needs it.
+    /// This and the next fields are parsed once, because each write needs them.
     pub(super) formula: MemoryFormula,
+    pub(super) eviction_policy: EvictionPolicy,
+    pub(super) notices: Option<NoticesSetting>,
     /// Those of [`SLOTS_SETTING`], if it is valid.
     pub(super) slots: Option<Slots>,
     /// The last line of that setting, if it is one.
@@ -68,7 +72,11 @@ impl Settings {
         let slots = lines().next().and_then(|line| str::from_utf8(line).ok()?.parse().ok());
         let hand_over = lines().next_back().and_then(|line| HandOver::parse(str::from_utf8(line).ok()?));
         let formula = formula.unwrap_or_default();
-        let mut settings = Settings { all, rules, hash: [0; 32], formula, slots, hand_over };
+        let eviction_policy = all.get(EVICTION_SETTING).and_then(|setting| EvictionPolicy::of_name(&setting.value));
+        let eviction_policy = eviction_policy.unwrap_or_default();
+        let notices = all.get(NOTICES_SETTING).map(|setting| NoticesSetting::parse(setting.value.clone()));
+
+        let mut settings = Settings { all, rules, hash: [0; 32], formula, eviction_policy, notices, slots, hand_over };
         settings.hash = settings.computed_hash();
         Some(settings)
     }

@@ -26,8 +26,11 @@ impl Applying<'_> {
             return Ok(());
         }
         let bytes: u64 = sizes.into_iter().map(|bytes| (bytes + ELEMENT_BYTES) as u64).sum();
-        let new_key_bytes = if self.live(key).is_none() { memory::counted_bytes(key, 0) } else { 0 };
-        if bytes == 0 || self.may_grow_by(bytes + new_key_bytes) { Ok(()) } else { Err(Outcome::OutOfMemory) }
+        // Only near the limit does it matter whether the key is new.
+        let fits = bytes == 0
+            || self.may_grow_by(bytes + memory::counted_bytes(key, 0))
+            || self.live(key).is_some() && self.may_grow_by(bytes);
+        if fits { Ok(()) } else { Err(Outcome::OutOfMemory) }
     }
 
     /// An empty collection.

@@ -90,17 +90,17 @@ impl Applying<'_> {
 
     /// Whether the state stays within the limit if it grows by this many bytes.
     pub(crate) fn may_grow_by(&self, more_bytes: u64) -> bool {
-        let grown = self.store.memory_bytes().saturating_add(more_bytes);
-        self.limits.op_bytes.is_none_or(|limit| grown <= limit)
+        self.limits.op_bytes.is_none_or(|limit| self.store.memory_bytes().saturating_add(more_bytes) <= limit)
     }
 
     /// Whether the limit allows a value of this length for `key`, if `freed_bytes` become free at
     /// the same time. A write that does not grow the state is always allowed.
     pub(crate) fn has_memory_for(&self, key: &[u8], value_bytes: usize, freed_bytes: u64) -> bool {
-        if self.limits.op_bytes.is_none() {
+        let new = counted_bytes(key, value_bytes);
+        // Far from the limit, this saves a lookup.
+        if self.may_grow_by(new) {
             return true;
         }
-        let new = counted_bytes(key, value_bytes);
         // The stored key is replaced, so its bytes become free, even if it has expired.
         let old = freed_bytes + self.stored_bytes(key);
         new <= old || self.may_grow_by(new - old)

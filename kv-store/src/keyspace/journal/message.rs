@@ -20,6 +20,25 @@ pub const NOTICES_SETTING: &[u8] = b"notify-keyspace-events";
 const CHANNEL_LETTERS: &[u8] = b"KESTIV";
 const CLASS_LETTERS: &[u8] = b"Ag$lshzxetmdnoca";
 
+/// The value of [`NOTICES_SETTING`], and the costly messages that it asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NoticesSetting {
+    value: Bytes,
+    wants_replacements: bool,
+    wants_fields: bool,
+}
+
+impl NoticesSetting {
+    pub(crate) fn parse(value: Bytes) -> NoticesSetting {
+        let has_any = |letters: &[u8]| value.iter().any(|letter| letters.contains(letter));
+        let is_of_redis = has_any(CHANNEL_LETTERS)
+            && value.iter().all(|letter| CHANNEL_LETTERS.contains(letter) || CLASS_LETTERS.contains(letter));
+        let wants_replacements = is_of_redis && has_any(b"oc");
+        let wants_fields = is_of_redis && has_any(b"STIV");
+        NoticesSetting { value, wants_replacements, wants_fields }
+    }
+}
+
 /// Something that an entry has sent.
 ///
 /// ```
@@ -87,29 +106,20 @@ impl Store {
         }
     }
 
-    /// The value of [`NOTICES_SETTING`], if notices are recorded.
-    pub(crate) fn notices_setting(&self) -> Option<&Bytes> {
-        self.journal.recorder.as_ref().and_then(|_| self.setting(NOTICES_SETTING))
+    /// `None` unless notices are recorded.
+    #[inline]
+    pub(crate) fn notices_setting(&self) -> Option<&NoticesSetting> {
+        self.settings.as_ref()?.notices.as_ref().filter(|_| self.journal.recorder.is_some())
     }
 
     #[inline]
     pub(crate) fn wants_replacement_notices(&self) -> bool {
-        self.has_notice_letter(b"oc")
+        self.notices_setting().is_some_and(|setting| setting.wants_replacements) && self.level() >= LETTERS_SINCE
     }
 
     #[inline]
     pub(crate) fn wants_field_notices(&self) -> bool {
-        self.has_notice_letter(b"STIV")
-    }
-
-    #[inline]
-    fn has_notice_letter(&self, letters: &[u8]) -> bool {
-        let Some(setting) = self.notices_setting() else { return false };
-        let has_any = |letters: &[u8]| setting.iter().any(|letter| letters.contains(letter));
-        has_any(letters)
-            && self.level() >= LETTERS_SINCE
-            && has_any(CHANNEL_LETTERS)
-            && setting.iter().all(|letter| CHANNEL_LETTERS.contains(letter) || CLASS_LETTERS.contains(letter))
+        self.notices_setting().is_some_and(|setting| setting.wants_fields) && self.level() >= LETTERS_SINCE
     }
 
     /// Sends a notice about a key of the selected space, and one about its `fields` if any are
@@ -127,7 +137,9 @@ impl Store {
         name: &'static str,
         fields: &[Bytes],
     ) -> impl Iterator<Item = Message> + use<> {
-        let Some(setting) = self.notices_setting().cloned() else { return [None, None].into_iter().flatten() };
+        let Some(setting) = self.notices_setting().map(|setting| setting.value.clone()) else {
+            return [None, None].into_iter().flatten();
+        };
         let space = self.state.selected;
         let key = Bytes::copy_from_slice(key);
         let about_fields = (!fields.is_empty()).then(|| Message::FieldNotice {

@@ -55,6 +55,10 @@ impl Due {
         Due { end_ms, field_ms: None }
     }
 
+    fn first_ms(self) -> Option<u64> {
+        self.end_ms.into_iter().chain(self.field_ms).min()
+    }
+
     fn entries(self, key: &[u8]) -> impl Iterator<Item = Deadline<'_>> {
         let deadlines = [(self.end_ms, Subject::Pair), (self.field_ms, Subject::Field)].into_iter();
         deadlines.filter_map(move |(ms, subject)| Some(Deadline { at_ms: ms?, subject, key }))
@@ -67,12 +71,14 @@ pub(crate) struct ExpiryIndex {
     deadlines: Deadlines,
     /// How many of them are of fields.
     fields_count: u64,
+    /// The earliest of them, which each entry asks for.
+    first_ms: Option<u64>,
 }
 
 impl ExpiryIndex {
     /// The expiry times of an empty store.
     pub(crate) fn new() -> Self {
-        ExpiryIndex { deadlines: Deadlines::new(), fields_count: 0 }
+        ExpiryIndex { deadlines: Deadlines::new(), fields_count: 0, first_ms: None }
     }
 
     /// The expiry times of the pairs in `tree`.
@@ -90,6 +96,10 @@ impl ExpiryIndex {
         }
         before.entries(key).for_each(|entry| self.deadlines.remove(entry));
         after.entries(key).for_each(|entry| self.deadlines.insert(entry));
+        self.first_ms = match before.first_ms() {
+            Some(removed_ms) if Some(removed_ms) == self.first_ms => self.deadlines.nth(0).map(|first| first.at_ms),
+            _ => self.first_ms.into_iter().chain(after.first_ms()).min(),
+        };
         self.fields_count += u64::from(after.field_ms.is_some());
         self.fields_count -= u64::from(before.field_ms.is_some());
     }
@@ -151,7 +161,7 @@ impl ExpiryIndex {
 
     /// The earliest expiry time.
     pub(crate) fn first_ms(&self) -> Option<u64> {
-        Some(self.deadlines.nth(0)?.at_ms)
+        self.first_ms
     }
 }
 
@@ -203,7 +213,8 @@ impl ExpiryIndexBuilder {
             Deadline { at_ms: entry.at_ms, subject: entry.subject, key }
         };
         entries.sort_unstable_by(|a, b| deadline(a).cmp(&deadline(b)));
-        ExpiryIndex { deadlines: Deadlines::of_sorted(entries.iter().map(deadline)), fields_count }
+        let first_ms = entries.first().map(|first| first.at_ms);
+        ExpiryIndex { deadlines: Deadlines::of_sorted(entries.iter().map(deadline)), fields_count, first_ms }
     }
 }
 
@@ -217,5 +228,6 @@ impl ExpiryIndex {
         };
         let rebuilt = ExpiryIndex::of(tree);
         assert_eq!((keys(self), self.fields_count), (keys(&rebuilt), rebuilt.fields_count));
+        assert_eq!(self.first_ms, rebuilt.first_ms);
     }
 }

@@ -223,7 +223,7 @@ fn eviction_ops(store: &Store, usage: Option<&Usage>, count: usize) -> Vec<Bytes
     let is_by_expiry = store.eviction_policy() == EvictionPolicy::VolatileTtl;
     let is_ranked = usage.is_some() || is_by_expiry;
     let samples_count = (count * if is_ranked { SAMPLES_PER_KEY } else { 1 }).max(SAMPLES_MIN);
-    let candidates = store.eviction_candidates(samples_count, fastrand::u64(..));
+    let candidates = store.eviction_sample(samples_count, fastrand::u64(..));
     let ranked = candidates.map(|(space, key, stored)| {
         let worth = match usage {
             Some(usage) => usage.of(hash_of(space, key)).into(),
@@ -236,7 +236,7 @@ fn eviction_ops(store: &Store, usage: Option<&Usage>, count: usize) -> Vec<Bytes
     let mut ranked: Vec<_> = ranked.collect();
     ranked.sort_unstable();
     ranked.dedup();
-    // Those of few keys are drawn many times. Most of them must stay, or the ranking is lost.
+    // Of few keys, all are drawn. Most of them must stay, or the ranking is lost.
     ranked.truncate(count.min(if is_ranked { ranked.len().div_ceil(4) } else { usize::MAX }));
     let mut by_space = BTreeMap::<Space, Vec<(&[u8], Version)>>::new();
     let mut bytes = 0;

@@ -165,3 +165,20 @@ fn bytes_of_an_eviction() {
     let bytes = b"\x02\x1f\x01\x01k\xac\x02\x02";
     assert_eq!((op.encode().unwrap(), Op::decode(bytes), Op::level_of(bytes)), (bytes.to_vec(), Ok(op), 4));
 }
+
+#[test]
+fn a_sample_has_no_key_twice_and_one_of_each_range() {
+    let mut store = Store::new([7; 32]);
+    store.set_level(Store::LEVEL_MAX);
+    let policy = Op::SetSetting { name: EVICTION_SETTING, value: Some(b"allkeys-lru"), is_rule: false };
+    store.apply(Index::new(1), 0, &policy.encode().unwrap());
+    assert_eq!(store.eviction_sample(10, 0).count(), 0);
+    for key in 0..100 {
+        store.apply(Index::new(2 + u64::from(key)), 0, &Op::Append { key: &[key], value: b"" }.encode().unwrap());
+    }
+
+    let sample = |count, seed| store.eviction_sample(count, seed).map(|(_, key, _)| key[0]).collect::<BTreeSet<_>>();
+    assert_eq!(sample(1000, 0).len(), 100);
+    assert!((0..50).all(|seed| sample(10, seed).iter().map(|key| key / 10).eq(0..10)));
+    assert_eq!((0..200).flat_map(|seed| sample(7, seed)).collect::<BTreeSet<_>>().len(), 100);
+}
