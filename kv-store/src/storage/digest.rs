@@ -85,6 +85,8 @@ const IS_LIMITED: u8 = 0x80;
 
 /// Size of the hashed fields between the secret and the key.
 const FIELDS_BYTES: usize = 36;
+/// Up to this size, the parts of a pair are joined before they are hashed.
+const JOINED_BYTES_MAX: usize = 256;
 
 /// The keyed hash of which the [sums](Sum) of a store are made. Replicas must have the same one, so
 /// it is a setting: [`HASH_FUNCTION_SETTING`](crate::integrity::HASH_FUNCTION_SETTING), since
@@ -233,9 +235,16 @@ impl Secret {
             }
             HashFunction::Highway => {
                 let mut hasher = HighwayHasher::new(Key(Sum::from_bytes(self.bytes).0));
-                hasher.append(fields);
-                hasher.append(key);
-                hasher.append(value);
+                // Each call has its own overhead, and copies the start and the end of its bytes.
+                let mut joined = [0; JOINED_BYTES_MAX];
+                if let Some(joined) = joined.get_mut(..FIELDS_BYTES + key.len() + value.len()) {
+                    joined[..FIELDS_BYTES].copy_from_slice(fields);
+                    joined[FIELDS_BYTES..][..key.len()].copy_from_slice(key);
+                    joined[FIELDS_BYTES + key.len()..].copy_from_slice(value);
+                    hasher.append(joined);
+                } else {
+                    [fields, key, value].into_iter().for_each(|part| hasher.append(part));
+                }
                 let [low, high] = hasher.finalize128();
                 Sum([low, high, 0, 0])
             }
@@ -438,7 +447,7 @@ mod tests {
     fn highway_hashes_the_same_encoding_under_the_secret() {
         let secret = Secret::new(std::array::from_fn(|at| at as u8)).with_function(HashFunction::Highway);
         let key = Key([0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908, 0x1716_1514_1312_1110, 0x1f1e_1d1c_1b1a_1918]);
-        static VALUE: [u8; 100] = [0xa5; 100];
+        static VALUE: [u8; 255] = [0xa5; 255];
         for length in 0..VALUE.len() {
             let mut encoding = 0x1112_1314_1516_1718u64.to_le_bytes().to_vec();
             encoding.extend([8, 7, 6, 5, 4, 3, 2, 1, 0x0c, 0x0b, 0x0a, 0x09]);

@@ -20,7 +20,7 @@
 use crate::base::fields::{Fields, Source};
 use crate::base::limits::OpError;
 use crate::base::stream_id::StreamId;
-use crate::base::wire::Reader;
+use crate::base::wire::{Reader, Sink};
 
 pub(crate) const HEAD: u8 = 16;
 pub(crate) const GROUP: u8 = 17;
@@ -130,7 +130,14 @@ pub(crate) fn entry_key(id: StreamId) -> Vec<u8> {
 }
 
 pub(crate) fn encode_entry(fields: &[(&[u8], &[u8])]) -> Vec<u8> {
-    encode(|out| fields.iter().fold(out, |out, (field, value)| out.value(field).value(value)))
+    const LENGTHS_BYTES_USUAL: usize = 4;
+
+    let bytes = fields.iter().map(|(field, value)| field.len() + value.len() + LENGTHS_BYTES_USUAL).sum();
+    let mut entry = Vec::with_capacity(bytes);
+    for (field, value) in fields {
+        entry.key(field).bytes(value);
+    }
+    entry
 }
 
 pub(crate) fn group_key(group: &[u8]) -> Vec<u8> {

@@ -12,7 +12,7 @@ const STEP_BYTES: usize = 64;
 /// The reference count, which is in the same allocation.
 const COUNT_BYTES: usize = size_of::<usize>();
 /// Copying these is fast in unoptimized builds too, unlike filling from an iterator.
-static ZEROS: [u8; RECORDS_BYTES_MAX + STEP_BYTES] = [0; _];
+pub(super) static ZEROS: [u8; RECORDS_BYTES_MAX + STEP_BYTES] = [0; _];
 
 /// At most [`RECORDS_BYTES_MAX`] bytes. Cloning is O(1).
 #[derive(Clone, Debug)]

@@ -28,8 +28,9 @@ impl Subtree {
         let [removed, added] = match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => {
                 let at = leaf.find(key).expect("the key is present");
-                let removed = (leaf.digest_at(at, secret), Footprint::of(&leaf.stored(at).1));
-                [removed, (leaf.change_body(at, key, secret, change), Footprint::of(&leaf.stored(at).1))]
+                let (stored_key, stored) = leaf.stored(at);
+                let removed = (leaf.digest_of_stored(at, stored_key, &stored, secret), Footprint::of(&stored));
+                [removed, leaf.change_body(at, key, secret, change)]
             }
             Node::Inner(children) => {
                 let at = children.child_of(key);

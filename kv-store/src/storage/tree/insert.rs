@@ -90,13 +90,13 @@ fn insert_pair(leaf: &mut Leaf, mut digest: RangeDigest, insertion: &mut Inserti
     let Insertion { key, mut stored, clock_ms, secret, .. } = *insertion;
     match leaf.find(key) {
         Ok(at) => {
-            let (_, present) = leaf.stored(at);
+            let (stored_key, present) = leaf.stored(at);
             if clock_ms.is_some_and(|clock_ms| !present.is_expired(clock_ms)) {
                 stored.created = present.created;
             }
             insertion.observe.iter_mut().for_each(|observe| observe(Some(present), stored));
             insertion.replaced = Some(Footprint::of(&present));
-            insertion.removed = leaf.digest_at(at, secret);
+            insertion.removed = leaf.digest_of_stored(at, stored_key, &present, secret);
             insertion.added = kept_digest_of(key, &stored, secret);
             leaf.replace(at, key, &stored, record::kept(key, &stored, secret, insertion.added.sum));
             None

@@ -4,10 +4,12 @@
 //! the pointer is thin, the length is stored with the bytes, and there is no count of weak
 //! references.
 
+use std::borrow::Cow;
 use std::ops::Deref;
 
 use triomphe::{Arc, ThinArc};
 
+use super::buffer::ZEROS;
 use crate::storage::chunks::Chunks;
 use crate::storage::value::Body;
 use crate::storage::window::{MOVED_BYTES_MAX, Window};
@@ -21,9 +23,10 @@ const _: () = assert!(size_of::<Large>() == 8);
 impl Large {
     /// Allocates a record of this many bytes, and fills it with `write`.
     pub(super) fn of(bytes: usize, body: Option<Body>, write: impl FnOnce(&mut [u8])) -> Large {
-        let mut record = vec![0; bytes];
-        write(&mut record);
-        Large(ThinArc::from_header_and_slice(body, &record))
+        let zeros = ZEROS.get(..bytes).map_or_else(|| Cow::Owned(vec![0; bytes]), Cow::Borrowed);
+        let mut record = Large(ThinArc::from_header_and_slice(body, &zeros));
+        assert!(record.change(write), "a new record is not shared");
+        record
     }
 
     pub(crate) fn body(&self) -> Option<&Body> {

@@ -26,6 +26,7 @@ use super::heads::Heads;
 use super::places::Places;
 use super::{LEAF_PAIRS_MAX, Large, fill, record, sorted};
 use crate::storage::digest::{RangeDigest, Secret, Sum};
+use crate::storage::key_tree::Footprint;
 use crate::storage::value::{Body, StoredValueRef};
 use crate::storage::window::Window;
 
@@ -119,9 +120,20 @@ impl Leaf {
     /// The digest of the pair at `at`. Its sum is zero if there is no secret.
     pub(super) fn digest_at(&self, at: usize, secret: Option<&Secret>) -> RangeDigest {
         let (key, stored) = self.stored(at);
-        match record::contribution(self.record(at)) {
+        self.digest_of_stored(at, key, &stored, secret)
+    }
+
+    /// The same for a caller that has read that pair.
+    pub(super) fn digest_of_stored(
+        &self,
+        at: usize,
+        key: &[u8],
+        stored: &StoredValueRef<'_>,
+        secret: Option<&Secret>,
+    ) -> RangeDigest {
+        match self.stored_contribution(at) {
             Some(contribution) => RangeDigest::of_one(key.len(), stored.size_bytes() as usize, contribution),
-            None => super::kept_digest_of(key, &stored, secret),
+            None => super::kept_digest_of(key, stored, secret),
         }
     }
 
@@ -183,14 +195,15 @@ impl Leaf {
         self.put(at, key, stored, contribution);
     }
 
-    /// Changes the value at `at`, which must be outside its record. Returns its new digest.
+    /// Changes the value at `at`, which must be outside its record. Returns its new digest and
+    /// footprint.
     pub(super) fn change_body(
         &mut self,
         at: usize,
         key: &[u8],
         secret: Option<&Secret>,
         change: impl Change,
-    ) -> RangeDigest {
+    ) -> (RangeDigest, Footprint) {
         let (_, before) = self.stored(at);
         let body = before.body().expect("the value is outside its record");
         let mut stored = before.metadata();
@@ -201,7 +214,7 @@ impl Leaf {
         let stored = stored.with_body(&body);
         let digest = super::kept_digest_of(key, &stored, secret);
         self.put(at, key, &stored, Some(digest.sum));
-        digest
+        (digest, Footprint::of(&stored))
     }
 
     /// Inserts a pair at `at`, as returned by [`Leaf::find`]. The leaf must not be full.

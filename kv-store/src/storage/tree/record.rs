@@ -67,6 +67,8 @@ fn has_sha_instructions() -> bool {
 }
 
 const CONTRIBUTION_BYTES: usize = size_of::<Sum>();
+/// Most bytes before the key.
+const HEAD_BYTES_MAX: usize = 1 + 8 + 8 + 4 + 8 + CONTRIBUTION_BYTES + 5;
 
 /// Stands in place of the key length if the length is in the next four bytes.
 const LONG_KEY: u8 = u8::MAX;
@@ -124,35 +126,41 @@ fn inline_value<'a>(stored: &StoredValueRef<'a>) -> &'a [u8] {
 /// Writes the record of a pair to `out`, whose length must be that returned by [`bytes`].
 pub(super) fn write(key: &[u8], stored: &StoredValueRef<'_>, contribution: Option<Sum>, out: &mut [u8]) {
     let layout = Layout::of(stored, contribution.is_some());
-    let mut rest = out;
-    let mut put = |bytes: &[u8]| {
-        let (place, after) = std::mem::take(&mut rest).split_at_mut(bytes.len());
-        place.copy_from_slice(bytes);
-        rest = after;
+    let value = inline_value(stored);
+
+    // A number is written with all of its bytes, which needs no call, and the next field overwrites
+    // those that it does not use.
+    let mut head = [0; HEAD_BYTES_MAX];
+    let mut at = 0;
+    let mut put = |bytes: &[u8], used: usize| {
+        head[at..at + bytes.len()].copy_from_slice(bytes);
+        at += used;
     };
-    put(&[layout.flags]);
-    put(&stored.version.index.get().to_le_bytes()[..layout.width]);
+    put(&[layout.flags], 1);
+    put(&stored.version.index.get().to_le_bytes(), layout.width);
     if layout.has(HAS_CREATED) {
-        put(&stored.created.get().to_le_bytes()[..layout.width]);
+        put(&stored.created.get().to_le_bytes(), layout.width);
     }
     if layout.has(HAS_OP) {
-        put(&stored.version.op.to_le_bytes());
+        put(&stored.version.op.to_le_bytes(), 4);
     }
     if let Some(deadline_ms) = stored.deadline_ms {
-        put(&deadline_ms.to_le_bytes());
+        put(&deadline_ms.to_le_bytes(), 8);
     }
     if let Some(contribution) = contribution {
-        put(&contribution.to_bytes());
+        put(&contribution.to_bytes(), CONTRIBUTION_BYTES);
     }
     if key.len() < usize::from(LONG_KEY) {
-        put(&[key.len() as u8]);
+        put(&[key.len() as u8], 1);
     } else {
-        put(&[LONG_KEY]);
-        put(&(key.len() as u32).to_le_bytes());
+        put(&[LONG_KEY], 1);
+        put(&(key.len() as u32).to_le_bytes(), 4);
     }
-    put(key);
-    put(inline_value(stored));
-    assert!(rest.is_empty(), "the record has the computed length");
+
+    assert_eq!(out.len(), at + key.len() + value.len(), "the record has the computed length");
+    out[..at].copy_from_slice(&head[..at]);
+    out[at..at + key.len()].copy_from_slice(key);
+    out[at + key.len()..].copy_from_slice(value);
 }
 
 /// The key of a record, and as much of its value as is stored there.

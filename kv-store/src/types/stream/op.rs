@@ -315,7 +315,9 @@ impl<'a> StreamOp<'a> {
     }
 
     pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8], now_ms: u64) -> Result<Outcome, Outcome> {
-        let stream = StreamRef::of(entry.live(key))?;
+        // The usual addition looks up its stream itself.
+        let is_plain = matches!(self, StreamOp::Add { if_present: false, .. });
+        let stream = StreamRef::of(if is_plain { None } else { entry.live(key) })?;
         match *self {
             StreamOp::Add { if_present: true, .. }
             | StreamOp::AddWith { if_present: true, .. }
