@@ -1,5 +1,6 @@
 //! Reads the elements of a collection in either form.
 
+use std::collections::HashMap;
 use std::ops::Range;
 
 use super::large::element::{ElementValue, NAME_HASH_BYTES, Number, name_hash, name_key};
@@ -69,14 +70,18 @@ impl<'a> Elements<'a> {
         }
     }
 
-    /// The rank of a member of a set or sorted set, if it is present.
-    pub(crate) fn rank_of_member(self, member: &[u8]) -> Option<u64> {
-        let score = self.find(member)?;
-        Some(match self {
-            Elements::Packed(bytes) => named_entries(bytes).position(|entry| packed::is_same(entry.0, member))? as u64,
-            Elements::Large(set) if set.kind() == Kind::Set => set.rank(&name_key(member)),
-            Elements::Large(sorted_set) => sorted_set.rank(&[score, member].concat()),
-        })
+    /// A function that finds the rank of a member of a set or sorted set, if it is present.
+    pub(crate) fn ranks_of_members(self) -> impl Fn(&[u8]) -> Option<u64> {
+        // Only lookups use the table, so its order does not matter.
+        let packed: HashMap<_, _> = match self {
+            Elements::Packed(bytes) => named_entries(bytes).map(|(member, _)| member).zip(0..).collect(),
+            Elements::Large(_) => HashMap::new(),
+        };
+        move |member| match self {
+            Elements::Packed(_) => packed.get(member).copied(),
+            Elements::Large(set) if set.kind() == Kind::Set => set.find(member).map(|_| set.rank(&name_key(member))),
+            Elements::Large(set) => set.find(member).map(|score| set.rank(&[score, member].concat())),
+        }
     }
 
     pub(crate) fn nth(self, rank: u64) -> Option<Entry<'a>> {

@@ -70,8 +70,8 @@ pub fn hurry_defragmentation(is_hurried: bool) {
     crate::defrag::set_hurried(is_hurried);
 }
 
-/// The lowest feature level that has every packed form of a hash that the store has had; zero if
-/// all levels have them.
+/// The lowest feature level that has every packed form that the store has had; zero if all levels
+/// have them.
 pub fn packed_level(view: &crate::keyspace::read_view::ReadView) -> u16 {
     view.packed_level
 }

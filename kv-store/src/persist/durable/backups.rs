@@ -30,7 +30,7 @@ const WRITTEN: [&str; 3] = [".wal", ".checkpoint", ".tmp"];
 /// The store chooses its own size for the next segment.
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// The data of a backup may come from ops of any level. Of those above this one, only wide hashes
-/// leave a trace, and the version of the checkpoint shows them.
+/// and sets leave a trace, and the version of the checkpoint shows them.
 const RESTORED_LEVEL: u16 = 8;
 
 const _: () = assert!(OP_LEVEL_MAX == 9, "can earlier releases read the data that the new level's ops leave?");

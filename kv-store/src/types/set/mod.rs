@@ -63,6 +63,14 @@ impl<'a> SetRef<'a> {
         self.0.nth(rank).map(|(member, _)| member)
     }
 
+    /// A function like [`nth`](SetRef::nth), which is quicker for about `count` calls.
+    pub fn by_rank(self, count: u64) -> impl Fn(u64) -> Option<&'a [u8]> {
+        // Each rank of the packed form takes a walk.
+        let is_listed = count > 1 && matches!(self.0, Elements::Packed(_));
+        let listed: Vec<_> = if is_listed { self.iter().collect() } else { Vec::new() };
+        move |rank| if is_listed { listed.get(usize::try_from(rank).ok()?).copied() } else { self.nth(rank) }
+    }
+
     /// All members.
     pub fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.0.range(0..u64::MAX).map(|(member, _)| member)
@@ -70,11 +78,7 @@ impl<'a> SetRef<'a> {
 
     /// Up to `count` distinct members, chosen at random.
     pub fn sample(self, count: u64, seed: u64) -> impl Iterator<Item = &'a [u8]> {
-        // Each rank of the packed form takes a walk.
-        let is_listed = count > 1 && matches!(self.0, Elements::Packed(_));
-        let listed: Vec<_> = if is_listed { self.iter().collect() } else { Vec::new() };
-        random_ranks(count, self.len(), seed)
-            .filter_map(move |rank| listed.get(rank as usize).copied().or_else(|| self.nth(rank)))
+        random_ranks(count, self.len(), seed).filter_map(self.by_rank(count))
     }
 
     /// Like [`HashRef::scan`](crate::values::hash::HashRef::scan).
@@ -113,7 +117,7 @@ impl SetOperator {
             let first = sources[0];
             is_excluded.resize(first.len() as usize, false);
             let members = sources.extract_if(1.., |source| source.len() < first.len()).flat_map(names_of);
-            for rank in members.filter_map(|member| first.rank_of_member(member)) {
+            for rank in members.filter_map(first.ranks_of_members()) {
                 is_excluded[rank as usize] = true;
             }
         }

@@ -290,7 +290,8 @@ fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, Comm
     let sample = Sample::read(client, &request[2..], "")?;
     read(&request[1], Sample::cost(sample, &request[1]), move |stored| {
         let set = SetRef::of(stored)?;
-        Ok(Sample::reply(sample, set.len(), |rank| set.nth(rank).map(|member| (bulk(member), Frame::Null))))
+        let by_rank = set.by_rank(if sample.is_some() { set.len() } else { 1 });
+        Ok(Sample::reply(sample, set.len(), |rank| by_rank(rank).map(|member| (bulk(member), Frame::Null))))
     })
 }
 
