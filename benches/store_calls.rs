@@ -56,7 +56,8 @@ async fn fill(store: &ReplicatedStore, size: usize) -> Result<(), StoreError> {
             steps.push((stream.plan().add(name).expect("it is short"), queue.plan().push(name).expect("it is short")));
         }
         let puts = names().fold(Transaction::new(), |all, name| all.put(name, VALUE));
-        store.transact(&steps.iter().fold(puts, |all, (add, push)| all.step(add).step(push))).await?;
+        let transaction = steps.iter().fold(puts, |all, (add, push)| all.step(add).step(push));
+        assert!(store.transact(&transaction).await?.is_done());
 
         store.hash("hash").extend(names().map(|name| (name, VALUE))).await?;
         store.list("list").extend(names()).await?;
