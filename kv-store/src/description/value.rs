@@ -11,6 +11,7 @@ use crate::base::kind::Kind;
 use crate::keyspace::journal::mutation::{Edit, ExpirySource};
 use crate::op::Op;
 use crate::op::collection::CollectionOp;
+use crate::storage::packed;
 use crate::storage::value::StoredValueRef;
 use crate::types::hash::HashRef;
 use crate::types::hash::op::HashOp;
@@ -75,6 +76,8 @@ impl<'a> Value<'a> {
     /// Redis' name for its form, as `OBJECT ENCODING` shows it.
     pub fn encoding(self, is_packed: bool) -> &'static str {
         match self {
+            // Only integers are packed in such numbers.
+            Value::Set(set) if is_packed && set.len() > packed::COUNT_MAX => "intset",
             Value::Set(set) if is_packed && set.iter().all(|member| parse_integer(member).is_some()) => "intset",
             Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) if is_packed => "listpack",
             Value::Hash(_) | Value::Set(_) => "hashtable",
