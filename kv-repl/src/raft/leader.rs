@@ -30,6 +30,7 @@ use super::io::Output;
 use super::lease::Lease;
 use super::log::Log;
 use super::options::Options;
+use super::pace::Distance;
 use super::progress::Peer;
 use super::quiet::Activity;
 use super::read_index::ReadQueue;
@@ -61,6 +62,7 @@ pub(super) struct Leader {
     pub(super) woke_at: Duration,
     /// How long a majority takes to answer a round: a moving average, as in TCP (RFC 6298).
     pub(super) round_trip: Duration,
+    pub(super) distance: Distance,
     /// Bytes of the entries of this term that are not committed.
     uncommitted_bytes: usize,
     pub(super) transfer: Option<Transfer>,
@@ -145,6 +147,7 @@ impl Leader {
             activity: Activity::Busy,
             woke_at: Duration::ZERO,
             round_trip: Duration::ZERO,
+            distance: Distance::default(),
             uncommitted_bytes: 0,
             transfer: None,
             lease: Lease::default(),
@@ -425,6 +428,7 @@ impl Raft {
         let round = leader.majority(self.configurations.effective(), self.me, own, |peer| peer.answered_round);
         if let Some(begun_at) = leader.lease.round_answered(round) {
             leader.round_trip = (leader.round_trip * 7 + (self.now - begun_at)) / 8;
+            leader.distance.add(self.now, self.now - begun_at);
             leader.commit_lag.round_answered(self.now - begun_at);
         }
         let round = if planted::is(Mistake::ReadWithoutConfirmation) { u64::MAX } else { round };

@@ -4,7 +4,8 @@
 //! soon, one request is under way at a time, and what gathers meanwhile goes with the next one. If
 //! the majority is far away, requests do not wait for each other: that would take too long.
 //!
-//! A request for reads costs no sync, so sharing it pays only if the majority is very near.
+//! A request for reads costs no sync, so sharing it pays only if the majority is very near. Nor
+//! does it pay for writes that spend most of their time in the network, because the nodes are idle.
 
 use std::time::Duration;
 
@@ -19,6 +20,28 @@ const VERY_NEAR: Duration = Duration::from_micros(500);
 const VERY_NEAR_FOR: Duration = Duration::from_secs(10);
 /// Otherwise reads wait only if so many of their requests are under way.
 const READS_IN_FLIGHT_MAX: usize = 8;
+
+/// The shortest round trip counts for this long.
+const DISTANCE_FOR: Duration = Duration::from_secs(10);
+
+/// The shortest of the recent round trips. Unlike their average, it does not grow with the load.
+#[derive(Debug, Default)]
+pub(super) struct Distance {
+    round_trip: Duration,
+    until: Duration,
+}
+
+impl Distance {
+    pub(super) fn add(&mut self, now: Duration, round_trip: Duration) {
+        if round_trip <= self.round_trip || now >= self.until {
+            *self = Distance { round_trip, until: now + DISTANCE_FOR };
+        }
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        self.round_trip
+    }
+}
 
 /// The pace of the numbered requests of one kind.
 #[derive(Debug, Default)]
@@ -67,6 +90,11 @@ impl Pace {
     /// Whether the next request waits for an answer.
     pub(crate) fn must_wait(&self, now: Duration) -> bool {
         self.deadline().is_some_and(|deadline| now < deadline)
+    }
+
+    /// Whether the last answer has spent most of its time on this `round_trip`.
+    pub(crate) fn is_bound_by_network(&self, round_trip: Duration) -> bool {
+        round_trip >= VERY_NEAR && round_trip > self.answer_time / 2
     }
 
     /// Until when the next request waits for an answer. From then on, no request waits.
@@ -129,6 +157,34 @@ mod tests {
         assert_eq!(waits_after(NOW + SOON * 2, SOON / 2), [true, true], "the nodes are only busy");
         assert_eq!(waits_after(NOW + VERY_NEAR_FOR * 2, SOON / 2), [false, true]);
         assert_eq!(waits_after(NOW + VERY_NEAR_FOR * 3, SOON), [false, false]);
+    }
+
+    #[test]
+    fn the_network_is_the_limit_only_if_it_takes_longer_than_the_nodes() {
+        let is_bound = |round_trip, took| {
+            let mut pace = Pace::default();
+            pace.sent(NOW, 1);
+            pace.answered(NOW + took, 1);
+            pace.is_bound_by_network(round_trip)
+        };
+
+        assert!(is_bound(VERY_NEAR * 4, VERY_NEAR * 7));
+        assert!(!is_bound(VERY_NEAR * 4, VERY_NEAR * 8), "the disks are slow, or the nodes are busy");
+        assert!(!is_bound(VERY_NEAR / 2, VERY_NEAR / 2), "another request would cost more than it saves");
+    }
+
+    #[test]
+    fn a_slow_round_trip_changes_the_distance_only_after_a_while() {
+        let mut distance = Distance::default();
+        let mut after = |at, round_trip| {
+            distance.add(at, round_trip);
+            distance.round_trip()
+        };
+
+        assert_eq!(after(NOW, SOON), SOON);
+        assert_eq!(after(NOW + SOON, QUICK), QUICK);
+        assert_eq!(after(NOW + DISTANCE_FOR, SOON), QUICK);
+        assert_eq!(after(NOW + SOON + DISTANCE_FOR, SOON), SOON);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! What can be read of the core from outside: its getters, [`RaftStatus`], and the invariants.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::io::Output;
 use super::progress::{Peer, Progress};
@@ -138,6 +139,12 @@ impl Raft {
     /// The log as it is now is durable up to here.
     pub fn durable(&self) -> Index {
         self.writes.durable()
+    }
+
+    /// The shortest time in which a majority has recently answered this leader. Zero if that is
+    /// unknown, or this node does not lead.
+    pub(crate) fn shortest_round_trip(&self) -> Duration {
+        if let State::Leader(leader) = &self.state { leader.distance.round_trip() } else { Duration::ZERO }
     }
 
     /// The log is durable up to here on at least one node, as far as this one knows.

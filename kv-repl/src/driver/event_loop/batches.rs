@@ -2,8 +2,8 @@
 //!
 //! Each batch costs a sync on every node and some ten messages and wake-ups, whatever its size. So
 //! new writes stay in their queue while the ones before have no outcome yet, and then go together.
-//! If that takes long, because the majority is far away, several batches are on their way at a
-//! time. But a leader always waits until a disk has the last one.
+//! If that takes long, or a leader's batch spends most of its time in the network, several batches
+//! are on their way at a time. But a leader always waits until a disk has the last one.
 
 use std::time::Duration;
 
@@ -68,7 +68,8 @@ impl Batches {
     pub(super) fn must_wait(&self, now: Duration, raft: &Raft) -> bool {
         // After a change of leader, the log may be shorter.
         let is_on_no_disk = || raft.stored() < self.appended.min(raft.last().index);
-        self.pace.must_wait(now) || raft.role() == Role::Leader && is_on_no_disk()
+        let awaits_outcomes = self.pace.must_wait(now) && !self.pace.is_bound_by_network(raft.shortest_round_trip());
+        awaits_outcomes || raft.role() == Role::Leader && is_on_no_disk()
     }
 
     /// How long the last writes took, if the majority is near.

@@ -244,3 +244,20 @@ fn a_read_does_not_wait_for_the_one_before() {
         assert_eq!(zones.trips(node, Request::Read), 1.0);
     }
 }
+
+#[test]
+fn a_leaders_write_does_not_wait_for_the_round_trip_of_the_one_before() {
+    let mut zones = Zones::of_three();
+    for before in [Request::Write, Request::Jobs(1)] {
+        // From this write the leader learns how long a commit takes.
+        zones.trips(zones.leader, Request::Write);
+
+        let pending = zones.send(zones.leader, before);
+        for _ in 0..TICKS_PER_TRIP / 4 {
+            zones.tick();
+        }
+        let trips = zones.trips(zones.leader, Request::Write);
+        assert!(trips <= 1.2, "a write behind {before:?} takes {trips} round trips");
+        zones.wait(pending);
+    }
+}
