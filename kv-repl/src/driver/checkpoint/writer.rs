@@ -16,10 +16,14 @@
 //! | few | little, unknown, or shared with other groups | the same |
 //! | few: they are large, or each has its own page | plenty | the whole size |
 //!
-//! The voters [take turns](super::stagger).
-//!
 //! A short command can take long, so the time of applying entries counts too: each second as
 //! 25 MiB of log. That bounds the time of the next start.
+//!
+//! Usual commands are much faster than that, so a busy node with a state of medium size would write
+//! several bytes of checkpoints for each byte of log. If its disk has plenty of room, it therefore
+//! waits for at least three times the configured log. The bound on the time stays.
+//!
+//! The voters [take turns](super::stagger).
 //!
 //! A thread writes a read view of the state while more entries are applied. Only one checkpoint is
 //! written at a time. A request that comes meanwhile waits for the next checkpoint, which contains
@@ -46,6 +50,7 @@ use crate::driver::error::ReplicaCheckpointError;
 use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
 use crate::driver::shared::Shared;
 use crate::driver::state::replicated::ReplicationState;
+use crate::driver::status::DiskSpace;
 use crate::driver::threads;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::types::{EntryId, Index, NodeId};
@@ -59,6 +64,13 @@ const AROUND_ENTRY_BYTES_MAX: u64 = 8 << 10;
 /// Entries are few if the last checkpoint has more than this many bytes for each. Applying them
 /// then takes about twice as long as loading that checkpoint, unless each makes many changes.
 const FILE_BYTES_PER_ENTRY: u64 = 512;
+
+/// With room on the disk, the log may grow to this multiple of the configured size.
+const SPARE_LOG_FACTOR: u64 = 3;
+/// That takes free room for this many such logs, which is twice what a leader keeps at most.
+const SPARE_LOGS_COUNT: u64 = 8;
+/// A smaller checkpoint costs little beside the log, so it is not worth a longer one.
+const COSTLY_FILE_BYTES_MIN: u64 = 16 << 20;
 
 /// A second of applying entries counts as this much log. Usual commands are faster.
 const LOG_BYTES_PER_SECOND: u64 = 25 << 20;
@@ -259,15 +271,24 @@ impl<S: StateMachine> Checkpointer<S> {
         // A checkpoint that ends before that entry would not help the follower.
         let is_wanted = self.wanted > written && self.wanted <= applied;
         let usual_bytes = self.log_bytes_for(file_bytes, self.may_wait_longer(file_bytes));
-        let log_bytes = self.stagger.due_after(usual_bytes, &self.shared.core.borrow().configuration);
-        let replay_time_max = Duration::from_millis(log_bytes / (LOG_BYTES_PER_SECOND / 1000)).max(REPLAY_TIME_MIN);
-        let is_slow = self.shared.replay_time() >= replay_time_max;
+        let due_after = |bytes| self.stagger.due_after(bytes, &self.shared.core.borrow().configuration);
+        let replay_time_max = Duration::from_millis(due_after(usual_bytes) / (LOG_BYTES_PER_SECOND / 1000));
+        let is_slow = self.shared.replay_time() >= replay_time_max.max(REPLAY_TIME_MIN);
+        let log_bytes = due_after(usual_bytes.max(self.spare_log_bytes(file_bytes)));
         !self.asking.is_empty() || is_wanted || is_slow || self.growth.has_reached(log_bytes, applied, reader)
     }
 
     /// How much log makes the next checkpoint due after one of this size.
     fn log_bytes_for(&self, file_bytes: u64, waits_longer: bool) -> u64 {
         self.log_bytes_min.max(if waits_longer { file_bytes } else { file_bytes / 2 })
+    }
+
+    /// How much log the disk can spare after a checkpoint of this size.
+    fn spare_log_bytes(&self, file_bytes: u64) -> u64 {
+        let bytes = self.log_bytes_min.saturating_mul(SPARE_LOG_FACTOR);
+        let has_room = |disk: DiskSpace| disk.is_plenty(file_bytes) && disk.free_bytes / SPARE_LOGS_COUNT >= bytes;
+        let is_costly = file_bytes >= COSTLY_FILE_BYTES_MIN;
+        if is_costly && !self.shares_disk && self.shared.disk.lock().is_some_and(has_room) { bytes } else { 0 }
     }
 
     /// Whether the last row of the table holds after a checkpoint of this size.
@@ -412,14 +433,13 @@ mod tests {
     use kv_wal::fs::RealFs;
 
     use super::*;
-    use crate::driver::status::DiskSpace;
     use crate::driver::test_util::{Counter, state_at};
     use crate::driver::traits::LogError;
     use crate::types::{Entry, Term};
 
-    /// A log with 9 entries that take 100 bytes each.
+    /// A log with 9 entries that take this many bytes each.
     #[derive(Clone)]
-    struct Sized;
+    struct Sized(u64);
 
     impl LogReader for Sized {
         fn read(&self, _range: std::ops::Range<Index>, _bytes_max: usize) -> Result<Vec<Entry>, LogError> {
@@ -439,7 +459,7 @@ mod tests {
         }
 
         fn bytes_after(&self, index: Index) -> Option<u64> {
-            Some(900 - 100 * index.get())
+            Some((9 - index.get()) * self.0)
         }
     }
 
@@ -454,7 +474,7 @@ mod tests {
             let shared = Arc::new(Shared::new(state_at(9)));
             *shared.checkpoint.lock() = EntryId::ZERO;
             Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, NodeId::new(1), log_bytes_min)
-                .is_due(&Sized)
+                .is_due(&Sized(100))
         };
         assert_eq!([900, 901].map(is_due), [true, false]);
         // A checkpoint of a large state waits for more log.
@@ -478,8 +498,36 @@ mod tests {
             let mut checkpointer =
                 Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, NodeId::new(1), log_bytes_min);
             checkpointer.applied(1, 10, Duration::from_millis(took_ms));
-            assert_eq!(checkpointer.is_due(&Sized), expected, "{log_bytes_min} bytes, {took_ms} ms");
+            assert_eq!(checkpointer.is_due(&Sized(100)), expected, "{log_bytes_min} bytes, {took_ms} ms");
         }
+    }
+
+    #[test]
+    fn a_costly_checkpoint_waits_for_a_longer_log_if_the_disk_has_room() {
+        const ENTRY_BYTES: u64 = 8 << 20;
+        const LOG_BYTES_MIN: u64 = 9 * ENTRY_BYTES;
+        const FREE_BYTES: u64 = SPARE_LOGS_COUNT * SPARE_LOG_FACTOR * LOG_BYTES_MIN;
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
+        let newest = std::fs::File::create(checkpoints.path(EntryId::ZERO)).expect("created");
+        let is_due = |file_bytes, free_bytes, entry_bytes, took_secs| {
+            newest.set_len(file_bytes).expect("resized");
+            let shared = Arc::new(Shared::new(state_at(9)));
+            *shared.checkpoint.lock() = EntryId::ZERO;
+            *shared.disk.lock() = Some(DiskSpace { free_bytes, needed_bytes: 0 });
+            let core = CoreSender::channel().0;
+            let mut checkpointer =
+                Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, NodeId::new(1), LOG_BYTES_MIN);
+            checkpointer.applied(0, 0, Duration::from_secs(took_secs));
+            checkpointer.is_due(&Sized(entry_bytes))
+        };
+
+        let costly = COSTLY_FILE_BYTES_MIN;
+        assert!(!is_due(costly, FREE_BYTES, SPARE_LOG_FACTOR * ENTRY_BYTES - 1, 2));
+        assert!(is_due(costly, FREE_BYTES, SPARE_LOG_FACTOR * ENTRY_BYTES, 0));
+        assert!(is_due(costly, FREE_BYTES, 1, 3), "a restart would take too long");
+        assert!(is_due(costly, FREE_BYTES - 1, ENTRY_BYTES, 0), "the disk has too little room");
+        assert!(is_due(costly - 1, FREE_BYTES, ENTRY_BYTES, 0), "the checkpoint is cheap");
     }
 
     /// The table at the top.
