@@ -12,8 +12,9 @@ BENCHMARKS, README, CHART = ROOT / "docs/benchmarks.md", ROOT / "README.md", ROO
 NOTICED_CHART = ROOT / "docs/images/noticed.svg"
 RATIO = "kv / Valkey"
 # The README's heading for each column of the benchmarks that it shows.
-SERVERS = {"kv": "kv", "Valkey": "one Valkey", "`WAITAOF`": "Valkey, two replicas, `WAITAOF`", "etcd": "etcd, three nodes"}
-WORKLOADS = ("`SET`, 256 clients", "`SET`, 1 client", "`GET`, 64 clients", "`GET`, 1 client")
+RATIOS = {"kv / `WAITAOF`": "kv / replicated Valkey", RATIO: "kv / one Valkey"}
+SERVERS = {"kv": "kv", "`WAITAOF`": "replicated Valkey", "Valkey": "one Valkey", "etcd": "etcd, three nodes"}
+WORKLOADS = ("`SET`, 64 clients", "`SET`, 64 clients, pipeline of 16", "`HSET`, 64 clients", "`SET`, 1 client", "`GET`, 64 clients", "`GET`, 1 client")
 
 
 def number(cell):
@@ -29,7 +30,7 @@ def speed_row(name, cells):
     """The highest rate is bold. In the benchmarks, that can be one of a column that is left out here."""
     rates = [cells.get(server, "").strip("*") for server in SERVERS]
     highest = max(filter(None, rates), key=number)
-    return [name, cells[RATIO], *(f"**{rate}**" if rate == highest else rate for rate in rates)]
+    return [name, *map(cells.get, RATIOS), *(f"**{rate}**" if rate == highest else rate for rate in rates)]
 
 
 def speed(benchmarks):
@@ -40,7 +41,7 @@ def speed(benchmarks):
     rows.append(speed_row(f"mixed: {worst(mixed)}", mixed[worst(mixed)]))
 
     ms = {name: f"{cells['median']} ms" for name, cells in page.read_table(benchmarks, "<!-- failover -->").items()}
-    return (f"{page.table(['workload', 'kv / one Valkey', *SERVERS.values()], rows)}\n\n"
+    return (f"{page.table(['workload', *RATIOS.values(), *SERVERS.values()], rows)}\n\n"
             f"Writes pause for {ms['is killed']} when the leader is killed, and for {ms['hangs']} when it hangs. "
             f"Under full load, the pauses are {ms['is killed under load']} and {ms['hangs under load']}.")
 

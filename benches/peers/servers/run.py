@@ -13,7 +13,7 @@
 The servers get their load in turns, each while the others are idle, and every write is synced before
 it is confirmed. A round that the control measurement finds disturbed is repeated, and the run fails if
 the machine does not get quiet. A server that is not installed is skipped, but `--page` needs all of its
-servers. KV_NODE_BINARY, VALKEY_SERVER, REDIS_SERVER and ETCD name other programs.
+servers. KV_NODE_BINARY, VALKEY_SERVER, VALKEY_BENCHMARK, REDIS_SERVER and ETCD name other programs.
 `--only kv baseline` compares this build with the kv-node in KV_BASELINE_BINARY.
 """
 
@@ -202,7 +202,7 @@ def measure_page(options, control, place):
         add(name, part)
     rows = chosen_cases(options)
     results = measure(servers, rows, options, control, place)
-    add("throughput", tables.throughput(results, PAGE_SERVERS, "valkey"))
+    add("throughput", tables.throughput(results, PAGE_SERVERS, "valkey", "waitaof"))
     add("latency", tables.latency(results, columns("kv", "valkey"), "valkey"))
     add("costs", tables.costs(results, columns("kv", "valkey", "etcd")))
     for name, (titles, row_names) in VARIANTS.items():
@@ -261,8 +261,9 @@ def compare(options, control, place):
     titles = {server.name: server.title for server in servers}
     others = list(titles)[1:]
     base = "valkey" if "valkey" in others else next(iter(others), None)
+    peer = "waitaof" if "waitaof" in others and base != "waitaof" else None
     cpu_ratios = ["Ratios of that CPU time:", tables.cpu_ratios(results, titles, base)] if base else []
-    print("Requests per second:", tables.throughput(results, titles, base),
+    print("Requests per second:", tables.throughput(results, titles, base, peer),
           "Latency in ms, and CPU time of the leader in µs:", tables.latency(results, titles, base), *cpu_ratios,
           "Costs of a request in all processes:", tables.costs(results, titles), control.summary(), sep="\n\n")
     if options.chart:

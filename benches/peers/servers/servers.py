@@ -1,6 +1,7 @@
 """The servers, and how each is started and loaded. Keys have 16 bytes and values 128 at first."""
 
 import base64
+import concurrent.futures
 import contextlib
 import csv
 import json
@@ -14,6 +15,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.request
 
@@ -38,7 +40,6 @@ redis.call('RPOP', KEYS[3])
 redis.call('ZADD', KEYS[4], id, ARGV[1])
 redis.call('XADD', KEYS[5], 'MAXLEN', '~', 10000, '*', 'event', 'added', 'id', id)
 return id"""
-# The requests that redis-benchmark lacks, or sends with values of another size.
 REQUESTS = {
     "LPUSH": ["LPUSH", "list", VALUE.decode()],
     "HSET": ["HSET", "hash", f"field:{RANDOM}", VALUE.decode()],
@@ -52,6 +53,9 @@ REQUESTS = {
 def find(program, package, variable):
     """The program that a variable names, or the one that `.ci/setup` has installed, or the one in PATH."""
     return os.environ.get(variable) or shutil.which(program, path=f"/usr/local/lib/{package}/bin") or program
+
+
+LOAD_GENERATOR = find("valkey-benchmark", "valkey-9.1", "VALKEY_BENCHMARK")
 
 
 class Server:
@@ -104,13 +108,13 @@ class Server:
 
 
 class RedisLike(Server):
-    """A server that redis-benchmark can load."""
+    """A server that valkey-benchmark can load."""
 
     def connect(self):
         return socket.create_connection(("127.0.0.1", self.port), timeout=SECONDS_MAX)
 
     def fill(self, keys):
-        """Sets every key that redis-benchmark may draw."""
+        """Sets every key that the load generator may draw."""
         with self.connect() as connection:
             for first in range(0, keys, 1000):
                 numbers = range(first, min(first + 1000, keys))
@@ -122,17 +126,23 @@ class RedisLike(Server):
 
     def load(self, case, count, prefix=()):
         """Makes `count` requests. Returns how many were answered in a second, and p50 and p99 in milliseconds."""
-        output = call([
-            *prefix, "redis-benchmark", "-p", self.port, "-c", case.clients, "-P", case.pipeline, "-n", count,
-            "-r", case.keys, "-d", case.value_bytes, "--csv", *REQUESTS.get(case.command, ["-t", case.command.lower()]),
-        ])
-        row = next(csv.DictReader(output.splitlines()))
-        return [float(row.get(column, math.nan)) for column in ("rps", "p50_latency_ms", "p99_latency_ms")]
+        report = self.generate(case, count, prefix, "-P", case.pipeline, "--", *request_of(case))
+        return [report[column] for column in ("rps", "p50_latency_ms", "p99_latency_ms")]
+
+    def generate(self, case, count, prefix, *arguments):
+        """Runs the load generator, and returns its figures by their names."""
+        output = call([*prefix, LOAD_GENERATOR, "-p", self.port, "-c", case.clients, "-n", count, "-r", case.keys, "--csv", *arguments])
+        return {name: float(figure) for name, figure in next(csv.DictReader(output.splitlines())).items() if name != "test"}
+
+
+def request_of(case):
+    key = f"key:{RANDOM}"
+    return {"SET": ["SET", key, "v" * case.value_bytes], "GET": ["GET", key], **REQUESTS}[case.command]
 
 
 class Kv(RedisLike):
-    name, title, packages = "kv", "kv, majority-synced", "redis-tools"
-    programs = ["redis-benchmark"]
+    name, title, packages = "kv", "kv, majority-synced", "valkey-tools"
+    programs = [LOAD_GENERATOR]
     cluster_type, options = Cluster, ()
     # Replaces the usual build.
     program = None
@@ -253,7 +263,7 @@ class DistantKv(KvVariant):
 
 class Redis(RedisLike):
     name, title, packages = "redis", "Redis, synced", "redis-server"
-    programs = [os.environ.get("REDIS_SERVER", "redis-server"), "redis-benchmark"]
+    programs = [os.environ.get("REDIS_SERVER", "redis-server"), LOAD_GENERATOR]
     grows = ("clients", "keys")
 
     def __init__(self, place, _nodes, keys):
@@ -287,19 +297,19 @@ class Redis(RedisLike):
 
 class Valkey(Redis):
     name, title, packages = "valkey", "Valkey, synced", "valkey-server"
-    programs = [find("valkey-server", "valkey-9.1", "VALKEY_SERVER"), "redis-benchmark"]
+    programs = [find("valkey-server", "valkey-9.1", "VALKEY_SERVER"), LOAD_GENERATOR]
 
 
 class ReplicatedValkey(Valkey):
     """A primary and two replicas. A write counts when WAITAOF says that two of the three have synced it.
 
-    redis-benchmark cannot send two commands for one request, so `kv-node bench` makes the load.
-    Unless other clients write, WAITAOF waits up to a second for a replica's next periodic
-    acknowledgement. So few clients are not measured, and the last wait of a turn does not count.
+    A client sends one WAITAOF behind each pipeline, in the same packet.
+    A replica reports a sync only when it is asked again, or once a second. So if all clients wait,
+    they stall. One more client prevents that, as on a server that is always busy.
     """
     name, title, packages = "waitaof", "Valkey, 2 replicas, WAITAOF", "valkey-server"
     grows = ("clients",)
-    commands = ("SET",)
+    commands = ("SET", "LPUSH", "HSET", "ZADD", "XADD")
     clients_min = 64
 
     def start(self):
@@ -309,24 +319,37 @@ class ReplicatedValkey(Valkey):
             self.processes.append(self.process(directory, free_port(), "--replicaof", "127.0.0.1", self.port))
 
     def fill(self, keys):
-        """The load generator has keys of its own, and removes them afterwards."""
-        self.bench("--requests", 1, "--keys", 1, replicas=2)
+        super().fill(keys)
+        with self.connect() as connection:
+            connection.sendall(b"SET replicated 1\r\nWAITAOF 1 2 0\r\n")
+            with connection.makefile("rb") as replies:
+                if (lines := [replies.readline() for _ in range(4)])[-1] != b":2\r\n":
+                    raise RuntimeError(f"{self.name} has no two replicas: {lines}")
 
     def load(self, case, count, prefix=()):
-        report = self.bench("--requests", count, "--keys", min(count, case.keys), "--clients", case.clients,
-                            "--pipeline", case.pipeline, "--value-size", case.value_bytes, prefix=prefix)
-        latency_us = report["latency_us"]["all"]
-        # A turn that is hardly longer than one request keeps a tenth of its time.
-        seconds = count / report["requests_per_second"]
-        seconds = max(seconds - latency_us["max"] / 1e6, seconds / 10)
-        return count / seconds, latency_us["p50"] / 1000, latency_us["p99"] / 1000
+        # The load generator counts each WAITAOF as a request.
+        commands_count = count + count // case.pipeline
+        with self.asking_replicas():
+            report = self.generate(case, commands_count, prefix, "--", case.pipeline, *request_of(case), ";", "WAITAOF", 1, 1, 0)
+        # Its latencies end with the first reply of a pipeline.
+        return report["rps"] * count / commands_count, math.nan, math.nan
 
-    def bench(self, *options, replicas=1, prefix=()):
-        report = json.loads(call([*prefix, binary(ROOT), "bench", "--addr", f"127.0.0.1:{self.port}", "--json",
-                                  "--reads", 0, "--wait-aof", replicas, *options]))
-        if report["errors"]:
-            raise RuntimeError(f"{self.name} refused requests: {report['errors']}")
-        return report
+    @contextlib.contextmanager
+    def asking_replicas(self):
+        """Makes the primary ask for acknowledgements every few milliseconds, during the `with` statement."""
+        has_ended = threading.Event()
+
+        def ask_again_and_again(connection):
+            while not has_ended.wait(0.003):
+                connection.sendall(b"SET asked 1\r\nWAITAOF 1 1 1\r\n")
+
+        with self.connect() as connection, concurrent.futures.ThreadPoolExecutor(1) as threads:
+            asking = threads.submit(ask_again_and_again, connection)
+            try:
+                yield
+            finally:
+                has_ended.set()
+            asking.result()
 
 
 class Etcd(Server):

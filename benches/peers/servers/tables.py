@@ -66,15 +66,16 @@ def ratio(rounds, server, base, field="rate"):
     return f"{statistics.median_low(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
-def throughput(results, titles, base):
-    """`titles` has the heading of each server. The first server is compared with `base`."""
+def throughput(results, titles, base, peer=None):
+    """`titles` has the heading of each server. The first server is compared with `peer` and with `base`."""
+    bases = list(filter(None, [peer, base]))
     first = next(iter(titles))
     rows = []
     for row, rounds in results.items():
         rates = {server: sample.rate for server, sample in middle_round(rounds, first, base).items()}
         cells = {server: f"**{rate:,.0f}**" if rate == max(rates.values()) else f"{rate:,.0f}" for server, rate in rates.items()}
-        rows.append([label(row), *([ratio(rounds, first, base)] if base else []), *(cells.get(server) for server in titles)])
-    return table(["workload", *([f"{titles[first]} / {titles[base]}"] if base else []), *titles.values()], rows)
+        rows.append([label(row), *(ratio(rounds, first, other) for other in bases), *(cells.get(server) for server in titles)])
+    return table(["workload", *(f"{titles[first]} / {titles[other]}" for other in bases), *titles.values()], rows)
 
 
 def latency(results, titles, base):

@@ -141,6 +141,13 @@ class Tables(unittest.TestCase):
         self.results["SET, 1 client"].pop()
         self.assertIn("| 0.90 (0.90 to 1.17) | 900 | **1,000** |", tables.throughput(self.results, self.titles, "valkey"))
 
+    def test_a_peer_has_its_ratio_first_where_it_was_measured(self):
+        self.results["SET, 64 clients"] = [{"kv": sample(600), "valkey": sample(1200), "etcd": sample(300)}]
+        self.assertEqual([line.split(" | ")[1:3] for line in tables.throughput(self.results, self.titles, "valkey", "etcd").splitlines()[::3]], [
+            ["kv / etcd", "kv / Valkey"],
+            ["2.00 (2.00 to 2.00)", "0.50 (0.50 to 0.50)"],
+        ])
+
     def test_one_server_has_no_ratio(self):
         self.assertIn("| `SET`, 1 client | **700** |", tables.throughput(
             {row: [{"kv": one["kv"]} for one in rounds] for row, rounds in self.results.items()}, {"kv": "kv"}, None))
@@ -264,7 +271,7 @@ class FrontPage(unittest.TestCase):
         rows += [["slow", "0.10 (0.09 to 0.70)", "100", "**2,000**", "1,000"], ["fast", "0.90 (0.01 to 0.95)", "9", "9", "**10**"]]
         throughput = page.table(["workload", "kv / Valkey", "kv", "kv, one node", "Valkey"], rows)
         speed = front_page.speed(page.replaced(self.benchmarks, {"throughput": throughput}))
-        self.assertIn("| slow | 0.10 (0.09 to 0.70) | 100 | **1,000** | | |\n| mixed: ", speed)
+        self.assertIn("| slow | | 0.10 (0.09 to 0.70) | 100 | | **1,000** | |\n| mixed: ", speed)
         self.assertNotIn("fast", speed)
 
 
