@@ -1,6 +1,6 @@
 //! Tells the program when the event loop takes requests, and the event loop which ones will come.
 //!
-//! While a commit is under way, the intake is *closed*: new writes only wait in their queue. A task
+//! While new writes must wait for a commit, the intake is *closed*: they stay in the queue. A task
 //! that can have one batch under way, and gets more requests all the time, had better wait too, and
 //! then send them all. But when the commit ends, the event loop would be quicker than that task. So
 //! the task *announces* its batch, and the event loop holds the next commit until it has come:

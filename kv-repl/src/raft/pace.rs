@@ -21,25 +21,29 @@ const VERY_NEAR_FOR: Duration = Duration::from_secs(10);
 /// Otherwise reads wait only if so many of their requests are under way.
 const READS_IN_FLIGHT_MAX: usize = 8;
 
-/// The shortest round trip counts for this long.
-const DISTANCE_FOR: Duration = Duration::from_secs(10);
+/// A round trip counts for the rest of its period of this length, and for the next one.
+const PERIOD: Duration = Duration::from_secs(10);
 
-/// The shortest of the recent round trips. Unlike their average, it does not grow with the load.
+/// The shortest of the recent round trips. Load raises it far less than their average.
 #[derive(Debug, Default)]
 pub(super) struct Distance {
-    round_trip: Duration,
-    until: Duration,
+    in_last_period: Option<Duration>,
+    in_this_period: Option<Duration>,
+    period_ends_at: Duration,
 }
 
 impl Distance {
     pub(super) fn add(&mut self, now: Duration, round_trip: Duration) {
-        if round_trip <= self.round_trip || now >= self.until {
-            *self = Distance { round_trip, until: now + DISTANCE_FOR };
+        if now >= self.period_ends_at {
+            self.in_last_period = self.in_this_period.take();
+            self.period_ends_at = now + PERIOD;
         }
+        self.in_this_period = Some(self.in_this_period.map_or(round_trip, |shortest| shortest.min(round_trip)));
     }
 
+    /// Zero before the first round trip.
     pub(super) fn round_trip(&self) -> Duration {
-        self.round_trip
+        self.in_last_period.into_iter().chain(self.in_this_period).min().unwrap_or_default()
     }
 }
 
@@ -183,8 +187,8 @@ mod tests {
 
         assert_eq!(after(NOW, SOON), SOON);
         assert_eq!(after(NOW + SOON, QUICK), QUICK);
-        assert_eq!(after(NOW + DISTANCE_FOR, SOON), QUICK);
-        assert_eq!(after(NOW + SOON + DISTANCE_FOR, SOON), SOON);
+        assert_eq!(after(NOW + PERIOD, SOON), QUICK);
+        assert_eq!(after(NOW + PERIOD * 2, SOON), SOON);
     }
 
     #[test]

@@ -435,7 +435,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.show_committed_on_disk();
         self.truncate(now);
         self.see_answers(now);
-        if !self.may_take(now) {
+        // The time of an answer decides whether later batches overlap, so it must be seen at once.
+        if !self.may_take(now) || self.batches.deadline().is_some() {
             // In this order, because an answer may arrive in between.
             self.shared.await_answers();
             self.see_answers(now);
