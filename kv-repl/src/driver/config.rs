@@ -73,8 +73,8 @@ pub struct ReplicaConfig {
     /// A checkpoint is written after this many bytes of log have been applied since the last one,
     /// or after half the size of that one if that is more. If the entries are few and the disk has
     /// room for four more checkpoints, it waits for the whole size. From a size of 16 MiB on, it
-    /// waits for at least three times this setting, if 24 times as much is free and the entries
-    /// are quick to apply. Groups do neither.
+    /// waits for at least three times this setting, if the disk has room for eight such logs.
+    /// Groups do neither.
     ///
     /// The log is kept back to the second newest checkpoint, so it takes up to three times as many
     /// bytes. On a leader whose followers are catching up, it takes up to four times as many, or

@@ -191,8 +191,8 @@ pub(in crate::cli) struct ServeArgs {
     #[arg(long, value_name = "MS", default_value = "60s", value_parser = milliseconds)]
     pub(super) index_wait_ms: u64,
     /// Write a checkpoint after the log has grown by this much. A large data set waits for a log of
-    /// half its size, or of its full size if the disk has plenty of space. The log takes up to
-    /// three times as much space.
+    /// half its size. With plenty of disk space, the node waits up to three times as long. The log
+    /// reaches back over up to three such intervals.
     #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = some_bytes)]
     pub(in crate::cli) checkpoint_log_bytes: u64,
     /// Scrub the log and the checkpoints at this rate. This detects and repairs disk corruption

@@ -399,14 +399,12 @@ impl ServeArgs {
     }
 
     /// The files of the log with the present data, and the sockets between shards. One file is
-    /// prepared ahead. On a disk with plenty of room, the log may be twice as long.
+    /// prepared ahead. On a disk with plenty of room, the log may be up to three times as long.
     pub(super) fn varying_files(&self) -> u64 {
         let sockets_count = self.shard.as_ref().map_or(0, shard::ShardArgs::sockets_count);
         let archived_count = self.archive.options().map_or(0, |_| ARCHIVED_SEGMENTS_MAX);
-        self.log_bytes_if_due_after(self.data_bytes()) / self.log_segment_bytes.max(1)
-            + 4
-            + sockets_count
-            + archived_count
+        let interval_bytes = self.data_bytes().max(self.checkpoint_log_bytes.saturating_mul(3));
+        self.log_bytes_if_due_after(interval_bytes) / self.log_segment_bytes.max(1) + 4 + sockets_count + archived_count
     }
 
     /// The log reaches back to the older of two checkpoints, and grows while a third is written.

@@ -16,14 +16,14 @@
 //! | few | little, unknown, or shared with other groups | the same |
 //! | few: they are large, or each has its own page | plenty | the whole size |
 //!
-//! A short command can take long, so the time of applying entries counts too: each second as
-//! 25 MiB of log. That bounds the time of the next start.
-//!
-//! Usual commands are much faster than that, so a busy node with a state of medium size would write
-//! several bytes of checkpoints for each byte of log. If its disk has plenty of room, it therefore
-//! waits for at least three times the configured log. The bound on the time stays.
+//! A busy node with a state of medium size would still write several bytes of checkpoints for each
+//! byte of log. If its disk has plenty of room, it waits for at least three times the configured
+//! log.
 //!
 //! The voters [take turns](super::stagger).
+//!
+//! A short command can take long, so the time of applying entries counts too: each second as
+//! 25 MiB of log. That bounds the time of the next start.
 //!
 //! A thread writes a read view of the state while more entries are applied. Only one checkpoint is
 //! written at a time. A request that comes meanwhile waits for the next checkpoint, which contains
@@ -271,10 +271,11 @@ impl<S: StateMachine> Checkpointer<S> {
         // A checkpoint that ends before that entry would not help the follower.
         let is_wanted = self.wanted > written && self.wanted <= applied;
         let usual_bytes = self.log_bytes_for(file_bytes, self.may_wait_longer(file_bytes));
-        let due_after = |bytes| self.stagger.due_after(bytes, &self.shared.core.borrow().configuration);
-        let replay_time_max = Duration::from_millis(due_after(usual_bytes) / (LOG_BYTES_PER_SECOND / 1000));
-        let is_slow = self.shared.replay_time() >= replay_time_max.max(REPLAY_TIME_MIN);
-        let log_bytes = due_after(usual_bytes.max(self.spare_log_bytes(file_bytes)));
+        // All turns move by the same amount, so they stay apart if only some voters have the room.
+        let delay_bytes = self.spare_log_bytes(file_bytes).saturating_sub(usual_bytes);
+        let log_bytes = self.stagger.due_after(usual_bytes, &self.shared.core.borrow().configuration) + delay_bytes;
+        let replay_time_max = Duration::from_millis(log_bytes / (LOG_BYTES_PER_SECOND / 1000)).max(REPLAY_TIME_MIN);
+        let is_slow = self.shared.replay_time() >= replay_time_max;
         !self.asking.is_empty() || is_wanted || is_slow || self.growth.has_reached(log_bytes, applied, reader)
     }
 
@@ -523,9 +524,9 @@ mod tests {
         };
 
         let costly = COSTLY_FILE_BYTES_MIN;
-        assert!(!is_due(costly, FREE_BYTES, SPARE_LOG_FACTOR * ENTRY_BYTES - 1, 2));
+        assert!(!is_due(costly, FREE_BYTES, SPARE_LOG_FACTOR * ENTRY_BYTES - 1, 8));
         assert!(is_due(costly, FREE_BYTES, SPARE_LOG_FACTOR * ENTRY_BYTES, 0));
-        assert!(is_due(costly, FREE_BYTES, 1, 3), "a restart would take too long");
+        assert!(is_due(costly, FREE_BYTES, 1, 9), "a restart would take too long");
         assert!(is_due(costly, FREE_BYTES - 1, ENTRY_BYTES, 0), "the disk has too little room");
         assert!(is_due(costly - 1, FREE_BYTES, ENTRY_BYTES, 0), "the checkpoint is cheap");
     }
