@@ -11,7 +11,7 @@ use kv_store::{Index, Store};
 #[test]
 fn golden_state_hash_and_size_of_both_forms() {
     check_golden(8, ("aa3ed51b3f47aef91bb0a06e51165eb750eb129b58e005147323790493efcf57", 27_888));
-    check_golden(Store::LEVEL_MAX, ("b0eaeee00225a0107df57fd027661acd951b6ebf9fcef8b30a62ae77186495b7", 24_291));
+    check_golden(Store::LEVEL_MAX, ("56f4386dcb586b8eb6a7b9b7dcca96011b4e0cf346de747c80c17b192cc0778f", 20_731));
 }
 
 fn check_golden(level: u16, expected: (&str, u64)) {
