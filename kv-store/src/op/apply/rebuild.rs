@@ -67,7 +67,8 @@ impl Applying<'_> {
 
         let (outcome, count) = match parts.clone().next() {
             Some(CollectionOp::Stream { .. }) => {
-                let entries = stream::Entries::of(parts);
+                let ops = parts.map_while(|op| if let CollectionOp::Stream { op, .. } = op { Some(op) } else { None });
+                let entries = stream::Entries::of(ops);
                 (entries.fill(self, key), entries.len())
             }
             Some(CollectionOp::Hash(_) | CollectionOp::Set(_) | CollectionOp::SortedSet(_)) if ops.len() > 1 => {

@@ -5,7 +5,6 @@ use crate::base::kind::Kind;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::stream_id::StreamId;
 use crate::keyspace::applying::Applying;
-use crate::op::collection::CollectionOp;
 use crate::outcome::Outcome;
 use crate::storage::stream_records::{self, Head};
 
@@ -14,13 +13,10 @@ pub(crate) struct Entries(Vec<(StreamId, Vec<u8>)>);
 
 impl Entries {
     /// Those of the first ops that only add an entry, and that only a lack of memory can refuse.
-    pub(crate) fn of<'o, 'a: 'o>(ops: impl Iterator<Item = &'o CollectionOp<'a>>) -> Entries {
+    pub(crate) fn of<'o, 'a: 'o>(ops: impl Iterator<Item = &'o StreamOp<'a>>) -> Entries {
         let mut last = StreamId::ZERO;
-        let entry = |op: &CollectionOp<'_>| match *op {
-            CollectionOp::Stream {
-                op: StreamOp::Add { id: NewId::Exact(id), ref fields, if_present: false, trim: None },
-                ..
-            } if id > last => {
+        let entry = |op: &StreamOp<'_>| match *op {
+            StreamOp::Add { id: NewId::Exact(id), ref fields, if_present: false, trim: None } if id > last => {
                 last = id;
                 Some((id, stream_records::encode_entry(fields))).filter(|(_, entry)| entry.len() <= VALUE_BYTES_MAX)
             }
