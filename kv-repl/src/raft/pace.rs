@@ -22,7 +22,7 @@ const VERY_NEAR_FOR: Duration = Duration::from_secs(10);
 const READS_IN_FLIGHT_MAX: usize = 8;
 
 /// A round trip counts for the rest of its period of this length, and for the next one.
-const PERIOD: Duration = Duration::from_secs(10);
+const PERIOD: Duration = Duration::from_secs(4);
 
 /// The shortest of the recent round trips. Load raises it far less than their average.
 #[derive(Debug, Default)]
