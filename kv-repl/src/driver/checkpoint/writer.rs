@@ -50,7 +50,6 @@ use crate::driver::error::ReplicaCheckpointError;
 use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
 use crate::driver::shared::Shared;
 use crate::driver::state::replicated::ReplicationState;
-use crate::driver::status::DiskSpace;
 use crate::driver::threads;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::types::{EntryId, Index, NodeId};
@@ -287,9 +286,10 @@ impl<S: StateMachine> Checkpointer<S> {
     /// How much log the disk can spare after a checkpoint of this size.
     fn spare_log_bytes(&self, file_bytes: u64) -> u64 {
         let bytes = self.log_bytes_min.saturating_mul(SPARE_LOG_FACTOR);
-        let has_room = |disk: DiskSpace| disk.is_plenty(file_bytes) && disk.free_bytes / SPARE_LOGS_COUNT >= bytes;
-        let is_costly = file_bytes >= COSTLY_FILE_BYTES_MIN;
-        if is_costly && !self.shares_disk && self.shared.disk.lock().is_some_and(has_room) { bytes } else { 0 }
+        let disk = *self.shared.disk.lock();
+        let has_room =
+            disk.is_some_and(|disk| disk.is_plenty(file_bytes) && disk.free_bytes / SPARE_LOGS_COUNT >= bytes);
+        if has_room && !self.shares_disk && file_bytes >= COSTLY_FILE_BYTES_MIN { bytes } else { 0 }
     }
 
     /// Whether the last row of the table holds after a checkpoint of this size.
@@ -434,6 +434,7 @@ mod tests {
     use kv_wal::fs::RealFs;
 
     use super::*;
+    use crate::driver::status::DiskSpace;
     use crate::driver::test_util::{Counter, state_at};
     use crate::driver::traits::LogError;
     use crate::types::{Entry, Term};
