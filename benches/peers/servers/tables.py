@@ -67,19 +67,22 @@ def ratio(rounds, server, base, field="rate"):
 
 
 def throughput(results, titles, base, peer=None):
-    """`titles` has the heading of each server. The first server is compared with `peer` and with `base`."""
+    """`titles` has the heading of each server. The first server is compared with `peer` and with `base`.
+
+    The rates of a row agree with its first ratio.
+    """
     bases = list(filter(None, [peer, base]))
     first = next(iter(titles))
     rows = []
     for row, rounds in results.items():
-        rates = {server: sample.rate for server, sample in middle_round(rounds, first, base).items()}
+        rates = {server: sample.rate for server, sample in middle_round(rounds, first, peer if peer in rounds[0] else base).items()}
         cells = {server: f"**{rate:,.0f}**" if rate == max(rates.values()) else f"{rate:,.0f}" for server, rate in rates.items()}
         rows.append([label(row), *(ratio(rounds, first, other) for other in bases), *(cells.get(server) for server in titles)])
     return table(["workload", *(f"{titles[first]} / {titles[other]}" for other in bases), *titles.values()], rows)
 
 
 def latency(results, titles, base):
-    """The latencies are from the round that `throughput` shows. The median CPU time leaves out a rare checkpoint."""
+    """The latencies are from the round with the median ratio to `base`. The median CPU time leaves out a rare checkpoint."""
     def cells(rounds, server):
         if server not in rounds[0]:
             return ["", "", ""]
