@@ -1,6 +1,7 @@
 //! The data that the handle, the event loop and the applier share. Each lock is held only briefly.
 //! The applier publishes applied entries after it has released the state.
 
+mod apply_times;
 mod comparison;
 mod idle;
 mod lifecycle;
@@ -20,6 +21,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::block_in_place;
 
+use self::apply_times::ApplyTimes;
 use self::lifecycle::Lifecycle;
 use self::pending::PendingWrites;
 use self::time::SharedTime;
@@ -108,6 +110,7 @@ pub(crate) struct Shared<S: StateMachine> {
     /// Where a leader has overwritten the end of the log: one index for each time.
     pub(crate) overwrites: Mutex<Vec<Index>>,
     pub(crate) counters: Counters,
+    pub(crate) apply_times: ApplyTimes,
     /// The last entry in the newest checkpoint.
     pub(crate) checkpoint: Mutex<EntryId>,
     /// The microseconds that applying the entries after it has taken.
@@ -290,6 +293,7 @@ impl<S: StateMachine> Shared<S> {
             notes: Arc::new(Mutex::new(KeptNotes::new(Codec::of::<S>()))),
             intake: Arc::default(),
             overwrites: Mutex::default(),
+            apply_times: ApplyTimes::default(),
             is_awaited: AtomicBool::new(false),
             marks: Mutex::new(VecDeque::new()),
             is_diverged: AtomicBool::new(false),

@@ -16,6 +16,7 @@ use crate::{NodeId, Replica, ReplicaConfig, StateMachine};
 
 pub trait ReplicaExt<S: StateMachine> {
     fn applied_entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, EntriesError>;
+    fn apply_time(&self, entry: Index) -> Duration;
     fn clock_lag_ms(&self) -> Option<u64>;
     fn copy_for_replay<T>(&self, look: impl FnOnce(&S) -> T) -> (T, EntryId, Bytes);
     fn dir(&self) -> &Path;
@@ -51,6 +52,10 @@ pub trait ReplicaExt<S: StateMachine> {
 impl<S: StateMachine> ReplicaExt<S> for Replica<S> {
     fn applied_entries(&self, from: Index, bytes_max: usize) -> Result<Vec<Entry>, EntriesError> {
         Replica::applied_entries(self, from, bytes_max)
+    }
+
+    fn apply_time(&self, entry: Index) -> Duration {
+        Replica::apply_time(self, entry)
     }
 
     fn clock_lag_ms(&self) -> Option<u64> {

@@ -8,6 +8,7 @@ mod json;
 mod messages;
 mod queues;
 mod search;
+mod slow_log;
 mod watches;
 
 use std::collections::BTreeSet;

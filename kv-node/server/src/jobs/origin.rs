@@ -1,11 +1,12 @@
-//! What the [audit log](crate::monitor::audit) needs of a job whose scripts call administrative
-//! commands.
+//! The client of a job, for the slow log and for the [audit log](crate::monitor::audit), which has
+//! the administrative commands that its scripts call.
 //!
 //! A job may run several times before one run counts. So it keeps the lines of its last run, until
 //! its node knows what has become of that.
 
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use kv_node_resp::{Frame, FrameExt};
 use parking_lot::Mutex;
 
@@ -37,6 +38,14 @@ impl Address {
             Address::Unknown => None,
             Address::Local(connection) => Some(&connection.endpoints.client),
             Address::Forwarded(address) => Some(address),
+        }
+    }
+
+    /// The address and the name of the client. Only its own node knows the name.
+    pub(crate) fn with_name(&self) -> (String, Bytes) {
+        match self {
+            Address::Local(connection) => connection.address_and_name(),
+            Address::Unknown | Address::Forwarded(_) => (self.text().unwrap_or_default().to_owned(), Bytes::new()),
         }
     }
 }

@@ -1,18 +1,29 @@
 //! Requests that took long, for `SLOWLOG` and `LATENCY`.
 //!
-//! Requests that arrive together run in groups, so a group is what is timed: until the replies are
-//! ready, with the confirmation by other nodes. Mostly it has one request. Of several, the log
-//! shows the one that uses the most keys. The time for which a client is blocked does not count.
+//! `SLOWLOG` has the time for which one request was executed, as in Redis. Waiting does not count,
+//! so a slow request is listed and those behind it are not:
+//!
+//! | request | timed by | on |
+//! |---|---|---|
+//! | a read | its session, while it reads | its client's node |
+//! | a write | the applier, if the op may be slow | its client's node |
+//! | a script, and the commands that travel with it | the executor | the node that runs it |
+//! | any other | its session, while it polls the reply | its client's node |
+//!
+//! `LATENCY` has the time that clients wait. Requests that arrive together run in groups, so a
+//! group is timed until its replies are ready, with the confirmation by other nodes.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use parking_lot::Mutex;
 
-use crate::command::spec::{OwnedRequest, Request};
+use crate::command::spec::Request;
 use crate::replication::backend::wall_clock_ms;
 
 /// Most words of a request that the log keeps.
@@ -110,6 +121,32 @@ impl Drop for BlockedTimer<'_> {
     }
 }
 
+/// Reads the clock once for each request, and never while the log is off.
+pub(crate) struct Stopwatch(Option<Instant>);
+
+impl Stopwatch {
+    /// The time since the last call, or since the start.
+    pub(crate) fn lap(&mut self) -> Duration {
+        self.0.as_mut().map_or(Duration::ZERO, |last| {
+            let now = Instant::now();
+            now - std::mem::replace(last, now)
+        })
+    }
+}
+
+/// Awaits a future. Returns its output, and the time that it has spent on work and not on waiting.
+pub(crate) async fn working_time<T>(mut future: impl Future<Output = T> + Unpin) -> (T, Duration) {
+    let mut took = Duration::ZERO;
+    let output = poll_fn(|context| {
+        let started = Instant::now();
+        let polled = future.poll_unpin(context);
+        took += started.elapsed();
+        polled
+    })
+    .await;
+    (output, took)
+}
+
 impl Default for Slow {
     fn default() -> Slow {
         Slow {
@@ -123,16 +160,8 @@ impl Default for Slow {
 }
 
 impl Slow {
-    /// Notes how long a group of requests took, if that is slow.
-    /// `client` gives the address and the name of the connection.
-    pub(crate) fn note(
-        &self,
-        kind: Kind,
-        took: Duration,
-        requests: &[OwnedRequest],
-        client: impl FnOnce() -> (String, Bytes),
-    ) {
-        self.log(took, requests, client);
+    /// Notes how long a group of requests has taken, if that is long.
+    pub(crate) fn sample(&self, kind: Kind, took: Duration) {
         let took_ms = took.as_millis() as u64;
         let sampled_from_ms = self.sampled_from_ms.load(Relaxed);
         if sampled_from_ms > 0 && took_ms >= sampled_from_ms as u64 {
@@ -140,21 +169,22 @@ impl Slow {
         }
     }
 
-    /// The same, but only for `SLOWLOG`.
-    pub(crate) fn log(&self, took: Duration, requests: &[OwnedRequest], client: impl FnOnce() -> (String, Bytes)) {
-        if !u64::try_from(self.logged_from_us.load(Relaxed)).is_ok_and(|from_us| took.as_micros() >= from_us.into()) {
+    /// Begins to time the execution of requests.
+    pub(crate) fn stopwatch(&self) -> Stopwatch {
+        Stopwatch((self.logged_from_us.load(Relaxed) >= 0).then(Instant::now))
+    }
+
+    /// Whether a request that is executed for so long belongs in the log.
+    pub(crate) fn is_slow(&self, took: Duration) -> bool {
+        u64::try_from(self.logged_from_us.load(Relaxed)).is_ok_and(|from_us| took >= Duration::from_micros(from_us))
+    }
+
+    /// Logs a request that was executed for so long, if that is slow. `client` gives the address
+    /// and the name of its connection.
+    pub(crate) fn log(&self, took: Duration, request: Request<'_>, client: impl FnOnce() -> (String, Bytes)) {
+        if !self.is_slow(took) {
             return;
         }
-        // There may be refused requests among them.
-        let keys_count = |request: &Request<'_>| match request.keys() {
-            None if request.command.is_some() => usize::MAX,
-            keys => keys.map_or(0, |keys| keys.len()),
-        };
-        let request = match requests {
-            [only] => Some(only.get()),
-            _ => requests.iter().map(OwnedRequest::get).max_by_key(keys_count),
-        };
-        let Some(request) = request else { return };
         let request = cut(request.redacted());
         let (address, client_name) = client();
         let mut log = self.log.lock();
@@ -219,6 +249,7 @@ fn cut<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::spec::OwnedRequest;
 
     fn request(text: &str) -> Vec<Bytes> {
         text.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
@@ -231,22 +262,19 @@ mod tests {
     #[test]
     fn the_log_keeps_what_is_slow_and_newest() {
         let slow = Slow::default();
-        let note = |took_us, requests: &[Vec<Bytes>]| {
-            let requests: Vec<_> = requests.iter().map(|request| resolve(request)).collect();
-            slow.note(Kind::Read, Duration::from_micros(took_us), &requests, Default::default);
-        };
-        note(9_999, &[request("get fast")]);
+        let note = |us, text| slow.log(Duration::from_micros(us), resolve(&request(text)).get(), Default::default);
+        note(9_999, "get fast");
         assert_eq!(slow.entries_count(), 0);
-        note(10_000, &[request("get a"), request("mget a b"), request("get c")]);
-        note(10_000, &[request("get a"), request("keys *"), request("mget a b"), request("nonsense")]);
+        note(10_000, "mget a b");
+        note(10_000, "keys *");
         let shown = |count| -> Vec<_> { slow.entries(count).into_iter().map(|one| (one.id, one.request)).collect() };
         assert_eq!(shown(9), [(1, request("keys *")), (0, request("mget a b"))]);
         assert_eq!(shown(1), [(1, request("keys *"))]);
         slow.entries_max.store(1, Relaxed);
-        note(10_000, &[request("get d")]);
+        note(10_000, "get d");
         assert_eq!(shown(9), [(2, request("get d"))]);
         slow.logged_from_us.store(-1, Relaxed);
-        note(u64::MAX, &[request("get e")]);
+        note(u64::MAX, "get e");
         assert_eq!(shown(9), [(2, request("get d"))]);
     }
 
@@ -281,7 +309,7 @@ mod tests {
             "SET auth value",
         ] {
             let (slow, sent) = (Slow::default(), request(&text.replace('?', "secret")));
-            slow.note(Kind::Read, Duration::from_secs(1), &[resolve(&sent)], Default::default);
+            slow.log(Duration::from_secs(1), resolve(&sent).get(), Default::default);
             assert_eq!(slow.entries(1)[0].request, request(&text.replace('?', "(redacted)")));
         }
     }

@@ -460,6 +460,12 @@ impl<S: StateMachine> Replica<S> {
         self.inner.shared.replay_time()
     }
 
+    /// How long this node took to apply a recent entry. It is zero if that was quick, and for a
+    /// command among others unless one of them [may be slow](StateMachine::is_slow).
+    pub(crate) fn apply_time(&self, entry: Index) -> Duration {
+        self.inner.shared.apply_times.of(entry)
+    }
+
     /// The data directory of this node.
     pub(crate) fn dir(&self) -> &Path {
         &self.inner.dir

@@ -202,6 +202,8 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     /// If the entries are risky, the next start will know that the process has died among them.
     fn apply(&mut self, pieces: &[Entries], is_risky: bool) -> Result<(), String> {
         let count = pieces.iter().map(|piece| piece.len()).sum();
+        // Reading the clock would add a hundredth to a batch of plain writes.
+        let is_timed = self.session.is_some() && (is_risky || count == 1);
         let mut entries = pieces.iter().flatten().peekable();
         let mut effects = Vec::with_capacity(CHUNK_ENTRIES.min(count));
         // Freeing a state can take long, so it happens after the lock is released.
@@ -230,10 +232,14 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                 if effects.len().is_multiple_of(PREFETCHED_ENTRIES) {
                     state.prefetch_for(iter::once(entry).chain(entries.clone()).take(PREFETCHED_ENTRIES));
                 }
+                let timed_from = is_timed.then(Instant::now);
                 let mut effect = match observer {
                     None => state.apply(entry),
                     Some(observer) => observer.apply(&mut state, entry),
                 };
+                if let Some(timed_from) = timed_from {
+                    shared.apply_times.note(entry.index(), timed_from.elapsed());
+                }
                 match &effect {
                     Effect::Mark { waiting, releases } => {
                         state.commit()?;

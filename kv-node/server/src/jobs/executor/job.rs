@@ -86,7 +86,7 @@ impl Runner {
             address: job.work.origin.address.clone(),
             audited: Vec::new(),
         }));
-        let replies = self.run_work(&running, &job.work);
+        let replies = self.run_work(node, &running, &job.work);
         let Running { unit, has_met_paused_slot, is_stopped, mut audited, .. } =
             Rc::into_inner(running).expect("the engine keeps no host").into_inner();
         if has_met_paused_slot {
@@ -112,7 +112,7 @@ impl Runner {
     }
 
     /// Returns a reply for each item, or the error for which all of them are discarded.
-    fn run_work(&mut self, running: &Rc<RefCell<Running>>, work: &Work) -> Result<Vec<Frame>, Frame> {
+    fn run_work(&mut self, node: &Node, running: &Rc<RefCell<Running>>, work: &Work) -> Result<Vec<Frame>, Frame> {
         let mut replies = Vec::with_capacity(work.items.len());
         for item in &work.items {
             let request = match item {
@@ -131,12 +131,21 @@ impl Runner {
                 Item::Request(request) => request,
             };
             let loaded = command::with_loaded_script(running.borrow().unit.draft.state(), request);
+            let waited_before = running.borrow().unit.draft.waited;
+            let mut stopwatch = node.slow.stopwatch();
             let reply = match loaded {
-                None => self.run_request(running, request)?,
-                Some(Ok(request)) => self.run_request(running, &request)?,
-                Some(Err(unknown)) => unknown,
+                None => self.run_request(running, request),
+                Some(Ok(request)) => self.run_request(running, &request),
+                Some(Err(unknown)) => Ok(unknown),
             };
+
+            // A script that was stopped is the slowest of all, so this precedes its error.
             let draft = &mut running.borrow_mut().unit.draft;
+            let took = stopwatch.lap().saturating_sub(draft.waited - waited_before);
+            if node.slow.is_slow(took) {
+                node.slow.log(took, node.catalog.resolve(request), || work.origin.address.with_name());
+            }
+            let reply = reply?;
             draft.hold(reply.size_bytes());
             match draft.excess() {
                 None => replies.push(reply),

@@ -38,7 +38,10 @@ pub(super) fn run(
         match item {
             Item::Database(space) => client.database = *space,
             Item::Request(request) => {
-                let reply = run_request(&mut client, &mut unit.draft, node.catalog.resolve(request))?;
+                let request = node.catalog.resolve(request);
+                let mut stopwatch = node.slow.stopwatch();
+                let reply = run_request(&mut client, &mut unit.draft, request)?;
+                node.slow.log(stopwatch.lap(), request, || job.work.origin.address.with_name());
                 room_bytes = room_bytes.checked_sub(reply.size_bytes())?;
                 replies.push(reply);
             }

@@ -4,6 +4,7 @@ mod login;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_node_resp::{Frame, Protocol};
@@ -15,6 +16,7 @@ use crate::clients::connections::{Connection, Endpoints};
 use crate::clients::places::{Place, PlaceKind, TOO_MANY_CLIENTS};
 use crate::clients::transaction::{Transaction, UsedSlots};
 use crate::clients::watched::Watches;
+use crate::command::spec::Request;
 use crate::export::Handshake;
 use crate::export::backups::OpenBackup;
 use crate::monitor::counters::increment;
@@ -210,6 +212,11 @@ impl Client {
             + self.watched.held_bytes
             + self.subscriptions.bytes
             + self.subscriptions.len() * SUBSCRIPTION_BYTES
+    }
+
+    /// Adds a request of this client to `SLOWLOG`, if its execution took so long that it is slow.
+    pub(crate) fn log_if_slow(&self, took: Duration, request: Request<'_>) {
+        self.node.slow.log(took, request, || self.connection.address_and_name());
     }
 
     /// Whether there are users other than the one that everyone is at first.

@@ -158,7 +158,6 @@ impl Batch<'_> {
                 return None;
             }
         };
-        let requests = &self.records.requests[position..=position];
         self.records.push(Record::new(Reply::unasked(Frame::Null, client.protocol), client.database));
         let record = &mut self.records[position];
         let audited = Audited::of(client, request);
@@ -196,7 +195,7 @@ impl Batch<'_> {
         let subscribed = record.executed.as_mut().map(|executed| mem::take(&mut executed.effects.subscribed_before));
         if record.step.is_none() {
             if let Some(started) = started.filter(|_| command.is_some()) {
-                client.node.slow.log(started.elapsed(), requests, || client.connection.address_and_name());
+                client.log_if_slow(started.elapsed(), request);
                 self.memory.immediate_bytes += record.reply.frame.owned_bytes();
             }
             client.watched.is_incomplete |= is_failed_watch(client, request, &record.reply.frame);

@@ -28,8 +28,9 @@ mod records;
 pub(crate) mod writes;
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use kv_node_resp::{Frame, FrameExt};
@@ -52,7 +53,7 @@ use crate::command::Peer;
 use crate::command::common::CommonChange;
 use crate::command::spec::{Handling, Spec};
 use crate::jobs::REPLIES_BYTES_MAX;
-use crate::monitor::slow::Kind;
+use crate::monitor::slow::{Kind, working_time};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::proxy::batch::Replay;
@@ -283,10 +284,11 @@ impl<'a> Batch<'a> {
         // The clock of the timer that notices a hangup.
         let started = tokio::time::Instant::now();
 
-        self.records[position].reply.frame = match self.fence.refusal_of(position, may_write) {
-            Some(refusal) => refusal,
-            None => later(client, request, answer).await,
+        let (reply, worked) = match self.fence.refusal_of(position, may_write) {
+            Some(refusal) => (refusal, Duration::ZERO),
+            None => working_time(pin!(later(client, request, answer))).await,
         };
+        self.records[position].reply.frame = reply;
         if self.common_change.is_some() {
             Box::pin(self.finish_last(client)).await;
         }
@@ -309,12 +311,9 @@ impl<'a> Batch<'a> {
         }
 
         let took = started.elapsed().saturating_sub(client.connection.activity.blocked_time.take());
-        // `KV.WATCH` and the commands for operators wait by design.
+        // `KV.WATCH` and the commands for operators work for long by design.
         if request.command.is_some_and(|command| !command.name.starts_with("kv.")) {
-            client
-                .node
-                .slow
-                .log(took, &self.records.requests[position..=position], || client.connection.address_and_name());
+            client.log_if_slow(worked, request);
         }
         self.records.count(&client.node, position + 1, took);
         client.connection.is_active_at(Instant::now());
@@ -399,10 +398,7 @@ impl<'a> Batch<'a> {
             }
             let took = started.elapsed();
             client.connection.is_active_at(started + took);
-            client
-                .node
-                .slow
-                .note(kind, took, &self.records.requests[first..end], || client.connection.address_and_name());
+            client.node.slow.sample(kind, took);
             self.records.count(&client.node, end, took);
             self.see_refusals(client, first..end);
         }

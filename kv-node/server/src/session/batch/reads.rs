@@ -67,7 +67,7 @@ impl Batch<'_> {
             let is_poisoned = node.backend.replica().is_some_and(|replica| replica.health().is_poisoned());
             is_current = view.rules() == client.rules.version && !is_poisoned;
             if is_current {
-                self.read_some(node, view, end, queued);
+                self.read_some(client, view, end, queued);
             }
         };
         if is_long {
@@ -119,14 +119,16 @@ impl Batch<'_> {
     }
 
     /// Runs the reads before `end`, until their replies have grown large. The others stay steps.
-    fn read_some(&mut self, node: &Node, view: &ReadView, end: usize, queued: Duration) {
+    fn read_some(&mut self, client: &Client, view: &ReadView, end: usize, queued: Duration) {
         view.prefetch(self.reads(end).flat_map(|(read, request)| likely_keys(read, request)).take(QUICK_COST_MAX));
 
-        let mut view = CountedView::new(view, node).after(self.memory.copied_bytes);
+        let mut view = CountedView::new(view, &client.node).after(self.memory.copied_bytes);
         view.waited = queued;
-        for (record, _) in self.records.until_mut(end) {
+        let mut stopwatch = client.node.slow.stopwatch();
+        for (record, request) in self.records.until_mut(end) {
             let Some(Step::Read(read, _)) = record.step.take() else { continue };
             record.reply.frame = read.run(&view);
+            client.log_if_slow(stopwatch.lap(), request);
             if view.copied_bytes() > self.memory.copied_bytes + REPLIES_BYTES_MAX {
                 break;
             }

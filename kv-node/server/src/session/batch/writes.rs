@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::proxy::planning::Pinned;
 use crate::replication::staleness::Staleness;
-use crate::replication::submit::entries_of;
+use crate::replication::submit::{WriteResult, entries_of};
 use crate::session::invariants::invariant;
 
 /// Most keys that are read by ops in the log before a write, and most cost of these reads. More are
@@ -45,9 +45,14 @@ impl Batch<'_> {
         let own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
         let owners = self.replay.as_ref().and_then(|replay| replay.ownerships(&self.records, client, &ops));
         let ops_count = ops.len();
+        let mut stopwatch = client.node.slow.stopwatch();
         let written = client.node.replication.write(ops, owners, client.rules.version).await;
         invariant(written.len() == ops_count, "a write would get no reply, or that of another");
 
+        // None of them was executed for longer than all have taken.
+        if client.node.slow.is_slow(stopwatch.lap()) {
+            self.log_slow_writes(client, end, &written);
+        }
         self.written.entry = written.last().and_then(|last| last.as_ref().ok()).map(|(_, entry)| *entry);
         if let Some((mut own, tracking)) = own.zip(client.tracking.as_mut()) {
             own.entries = entries_of(&written).collect();
@@ -98,6 +103,18 @@ impl Batch<'_> {
         }
         if is_outdated {
             Box::pin(self.handle_again(client, true)).await;
+        }
+    }
+
+    /// Logs the requests before `end` whose entries this node has taken long to apply.
+    #[cold]
+    fn log_slow_writes(&self, client: &Client, end: usize, written: &[WriteResult]) {
+        let replica = client.node.backend.replica();
+        let submitted = self.records.until(end).filter(|(record, _)| record.is_pending());
+        for ((_, request), result) in submitted.zip(written) {
+            if let Ok((_, entry)) = result {
+                client.log_if_slow(replica.map(|replica| replica.apply_time(*entry)).unwrap_or_default(), request);
+            }
         }
     }
 
