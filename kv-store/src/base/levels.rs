@@ -31,6 +31,8 @@ pub(crate) const LONG_HASHES_SINCE: u16 = 8;
 pub(crate) const WIDE_SINCE: u16 = 9;
 /// A rebuild joins the ops that add its first elements, so that they count as one change.
 pub(crate) const JOINED_SINCE: u16 = 9;
+/// The limits and policies of single spaces take effect.
+pub(crate) const SPACE_LIMITS_SINCE: u16 = 9;
 /// A store knows the command with which the clock steps.
 pub const CLOCK_STEPS_SINCE: u16 = 9;
 

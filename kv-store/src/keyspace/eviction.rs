@@ -6,9 +6,10 @@
 //! [ceiling](Store::memory_ceiling_bytes). Above it, a write [evicts](Store::writes_evict) random
 //! keys by itself. Neither removes the [keys of leases and locks](Store::is_pinned).
 
+use super::space_limits::SpaceLimits;
 use super::store::Store;
+use super::victims::Victims;
 use crate::base::levels::{BUDGET_SINCE, EVICTION_SINCE, LEVEL_FLOOR, PINNED_SINCE};
-use crate::base::ranks::split_mix;
 use crate::base::space::Space;
 use crate::storage::expiry::ExpiryIndex;
 use crate::storage::value::StoredValueRef;
@@ -110,16 +111,13 @@ impl EvictionPolicy {
     }
 }
 
-/// What [`Store::may_evict`] needs to know of a state, beside the pair.
-#[derive(Clone, Copy)]
-pub(crate) struct Evictable {
-    policy: EvictionPolicy,
-    has_leases: bool,
+/// By how much writes may exceed a limit while keys are chosen.
+pub(super) fn margin_of(limit_bytes: u64) -> u64 {
+    (limit_bytes / HEADROOM_DIVISOR).max(HEADROOM_BYTES_MIN)
 }
 
 pub(super) fn ceiling_above(limit_bytes: u64, can_evict: bool) -> u64 {
-    let headroom_bytes = if can_evict { (limit_bytes / HEADROOM_DIVISOR).max(HEADROOM_BYTES_MIN) } else { 0 };
-    limit_bytes.saturating_add(headroom_bytes)
+    limit_bytes.saturating_add(if can_evict { margin_of(limit_bytes) } else { 0 })
 }
 
 /// The memory limit with which the rise to the [floor](LEVEL_FLOOR) evicts nothing; `None` if the
@@ -166,33 +164,52 @@ impl Store {
         self.level() >= BUDGET_SINCE && self.memory_limit_bytes().is_some() && self.can_evict()
     }
 
+    /// Whether the limit of the whole store has keys to evict.
     pub(super) fn can_evict(&self) -> bool {
-        let counts = |space| space != Space::SYSTEM || self.level() < BUDGET_SINCE;
+        let limits = SpaceLimits::of(self);
+        let is_common = |space| limits.policy_of(space).is_none();
+        let is_common_source = |space| is_common(space) && (space != Space::SYSTEM || self.level() < BUDGET_SINCE);
+        let has_keys = |space| self.tree_of(space).is_some_and(|tree| tree.total().count > 0);
+
+        if limits
+            .all()
+            .iter()
+            .any(|limit| limit.policy.is_some() && has_keys(limit.space) && self.can_evict_in(limit.space))
+        {
+            return true;
+        }
         match self.eviction_policy() {
             EvictionPolicy::NoEviction => false,
-            policy if policy.is_volatile() => self.expiries().any(|(space, expiry)| {
-                counts(space) && expiry.count() > 0 && !self.expire_only_with_leases(space, expiry)
-            }),
+            policy if policy.is_volatile() => {
+                self.expiries().any(|(space, expiry)| is_common_source(space) && self.has_volatile_keys(space, expiry))
+            }
+            // Whatever a write adds can be evicted.
+            _ if limits.all().iter().all(|limit| limit.policy.is_none()) => true,
+            _ => Victims::CommonPolicy.spaces(self).next().is_some(),
+        }
+    }
+
+    /// Whether a space can keep its own limit by eviction.
+    #[inline]
+    pub(super) fn can_evict_in(&self, space: Space) -> bool {
+        match self.eviction_policy_of(space) {
+            EvictionPolicy::NoEviction => false,
+            policy if policy.is_volatile() => {
+                self.expiry_of(space).is_some_and(|expiry| self.has_volatile_keys(space, expiry))
+            }
             _ => true,
         }
     }
 
-    /// What may be evicted from this state. That holds on while keys are evicted.
-    pub(crate) fn evictable(&self) -> Evictable {
-        Evictable { policy: self.eviction_policy(), has_leases: self.has_leases() }
+    fn has_volatile_keys(&self, space: Space, expiry: &ExpiryIndex) -> bool {
+        expiry.count() > 0 && !self.expire_only_with_leases(space, expiry)
     }
 
-    /// Whether this pair may be evicted at the store's level.
-    pub(crate) fn may_evict(
-        &self,
-        evictable: Evictable,
-        space: Space,
-        key: &[u8],
-        stored: &StoredValueRef<'_>,
-    ) -> bool {
-        evictable.policy.may_evict(stored)
-            && (self.level() < PINNED_SINCE
-                || !self.is_pinned_beside(evictable.has_leases, space, key, stored.deadline_ms))
+    /// Whether this pair may be evicted at the store's level. The caller asks once for many pairs
+    /// whether the store [has leases](Store::has_leases).
+    pub(crate) fn may_evict(&self, has_leases: bool, space: Space, key: &[u8], stored: &StoredValueRef<'_>) -> bool {
+        self.eviction_policy_of(space).may_evict(stored)
+            && (self.level() < PINNED_SINCE || !self.is_pinned_beside(has_leases, space, key, stored.deadline_ms))
     }
 
     /// By how much the state exceeds the memory limit.
@@ -206,62 +223,18 @@ impl Store {
     pub fn eviction_candidates(
         &self,
         count: usize,
-        mut seed: u64,
+        seed: u64,
     ) -> impl Iterator<Item = (Space, &[u8], StoredValueRef<'_>)> {
-        self.candidates_at(move |total| (0..count).filter_map(move |_| split_mix(&mut seed).checked_rem(total)))
+        Victims::CommonPolicy.draw(self, count, seed)
     }
 
     /// Like [`eviction_candidates`](Store::eviction_candidates), but it draws one key from each of
     /// `count` equal ranges. So no place is drawn twice, and the memory is read in order.
-    pub fn eviction_sample(
-        &self,
-        count: usize,
-        mut seed: u64,
-    ) -> impl Iterator<Item = (Space, &[u8], StoredValueRef<'_>)> {
-        self.candidates_at(move |total| {
-            let count = total.min(count as u64);
-            let start_of = move |range: u64| (u128::from(range) * u128::from(total) / u128::from(count)) as u64;
-            (0..count).map(move |at| start_of(at) + split_mix(&mut seed) % (start_of(at + 1) - start_of(at)))
-        })
+    pub fn eviction_sample(&self, count: usize, seed: u64) -> impl Iterator<Item = (Space, &[u8], StoredValueRef<'_>)> {
+        Victims::CommonPolicy.sample(self, count, seed)
     }
 
-    /// `places` gets the number of keys or expiry times, and returns numbers below it.
-    fn candidates_at<I: Iterator<Item = u64>>(
-        &self,
-        places: impl FnOnce(u64) -> I,
-    ) -> impl Iterator<Item = (Space, &[u8], StoredValueRef<'_>)> {
-        let evictable @ Evictable { policy, .. } = self.evictable();
-        let sizes: Vec<(Space, u64)> = match policy.is_volatile() {
-            true => self.expiries().map(|(space, expiry)| (space, expiry.len())).collect(),
-            false => self.spaces().map(|(space, total)| (space, total.count)).collect(),
-        };
-        // Each space with the end of its ranks among those of all.
-        let mut ends = Vec::new();
-        let mut total = 0;
-        for (space, size) in sizes.into_iter().filter(|(space, _)| *space != Space::SYSTEM) {
-            total += size;
-            ends.push((space, total));
-        }
-        places(total).filter_map(move |drawn| {
-            let (space, end) = ends[ends.partition_point(|(_, end)| *end <= drawn)];
-            let tree = self.tree_of(space)?;
-            let rank = end - drawn - 1;
-            let (key, stored) = match policy.is_volatile() {
-                true => self.expiry_of(space)?.nth(rank).and_then(|key| tree.get_key_value(&key))?,
-                false => tree.nth(rank)?,
-            };
-            let stored = stored.seen_at(self.clock_ms())?;
-            (self.may_evict(evictable, space, key, &stored) && self.owns(key)).then_some((space, key, stored))
-        })
-    }
-
-    /// How many keys it has evicted. Each `Store` counts from zero, also if it comes from a
-    /// checkpoint.
-    pub fn evicted_count(&self) -> u64 {
-        self.evicted_count
-    }
-
-    fn expiries(&self) -> impl Iterator<Item = (Space, &ExpiryIndex)> {
+    pub(super) fn expiries(&self) -> impl Iterator<Item = (Space, &ExpiryIndex)> {
         [(self.state.selected, &self.expiry)].into_iter().chain(self.other_expiry.iter())
     }
 }

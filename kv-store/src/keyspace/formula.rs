@@ -2,7 +2,9 @@
 //! replicas refuse the same writes.
 
 use super::read_view::ReadView;
-use crate::storage::value::KEY_OVERHEAD_BYTES;
+use crate::base::space::Space;
+use crate::storage::key_tree::{Footprint, KeyTree};
+use crate::storage::value::{KEY_OVERHEAD_BYTES, StoredValueRef};
 
 /// The name of the [setting](crate::Op::SetSetting) whose value is the
 /// [name](MemoryFormula::name) of the formula.
@@ -80,6 +82,34 @@ impl ReadView {
     /// [`MemoryFormula::V1`], so that keys can get an expiry time at the memory limit.
     pub(crate) fn growing_bytes(&self) -> u64 {
         self.data_bytes() + self.reserved_bytes()
+    }
+
+    /// The share of one space in [`memory_bytes`](ReadView::memory_bytes). Space 0 has all that is
+    /// reserved.
+    #[inline]
+    pub(crate) fn memory_bytes_in(&self, space: Space) -> u64 {
+        let surcharge_bytes = match self.memory_formula() {
+            MemoryFormula::V1 => 0,
+            MemoryFormula::V2 => self.keys_of(space).map_or(0, KeyTree::surcharge_bytes),
+        };
+        self.growing_bytes_in(space) + surcharge_bytes
+    }
+
+    /// The share of one space in [`growing_bytes`](ReadView::growing_bytes).
+    #[inline]
+    pub(crate) fn growing_bytes_in(&self, space: Space) -> u64 {
+        let total = self.keys_of(space).map(|keys| keys.total()).unwrap_or_default();
+        let reserved_bytes = if space == Space::ZERO { self.reserved_bytes() } else { 0 };
+        total.bytes + total.count * KEY_OVERHEAD_BYTES + reserved_bytes
+    }
+
+    /// The share of one key in [`memory_bytes`](ReadView::memory_bytes), without what is reserved.
+    pub(crate) fn memory_bytes_of(&self, key: &[u8], stored: &StoredValueRef<'_>) -> u64 {
+        let surcharge_bytes = match self.memory_formula() {
+            MemoryFormula::V1 => 0,
+            MemoryFormula::V2 => Footprint::of(stored).surcharge_bytes(key),
+        };
+        key.len() as u64 + stored.size_bytes() + KEY_OVERHEAD_BYTES + surcharge_bytes
     }
 
     /// The size of the keys and values by [`MemoryFormula::V1`], without any search indexes.

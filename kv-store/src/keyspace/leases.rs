@@ -41,7 +41,7 @@ impl Store {
 
     /// Whether the key of a lease is stored, even if it has expired. A cache has none, and this is
     /// much quicker to find out than what expires at some time.
-    pub(super) fn has_leases(&self) -> bool {
+    pub(crate) fn has_leases(&self) -> bool {
         let next = self.tree_of(Space::ZERO).and_then(|tree| tree.nth(tree.rank(LEASE_PREFIX)));
         next.is_some_and(|(key, _)| key.starts_with(LEASE_PREFIX))
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::journal::Journal;
 use super::journal::mutation::{Edit, Mutation, owned};
 use super::read_view::ReadView;
+use super::removals::Removals;
 use super::store::Store;
 use crate::base::kind::Kind;
 use crate::base::space::Space;
@@ -267,17 +268,30 @@ impl Store {
             && let Some((_, space)) = self.first_expiry().filter(|(first_ms, _)| *first_ms <= self.state.clock_ms)
         {
             self.select(space);
-            let key = self.expiry.nth(0).expect("the space has a deadline");
-            if self.state.get(&key).is_some() {
-                count += self.remove_expired_fields(&key, most - count);
-            } else {
-                assert!(self.remove(&key).is_some(), "every deadline belongs to a stored pair");
-                self.expired_count += 1;
-                count += 1;
-            }
+            count += self.remove_first_due(most - count);
         }
         self.select(selected);
         count
+    }
+
+    /// Like [`Store::remove_expired`], for the selected space only.
+    pub(crate) fn remove_expired_here(&mut self, most: usize) -> usize {
+        let mut count = 0;
+        while count < most && self.expiry.first_ms().is_some_and(|first_ms| first_ms <= self.state.clock_ms) {
+            count += self.remove_first_due(most - count);
+        }
+        count
+    }
+
+    /// Removes the key of the selected space that has expired first, or up to `most` of its fields.
+    fn remove_first_due(&mut self, most: usize) -> usize {
+        let key = self.expiry.nth(0).expect("the space has a deadline");
+        if self.state.get(&key).is_some() {
+            return self.remove_expired_fields(&key, most);
+        }
+        assert!(self.remove(&key).is_some(), "every deadline belongs to a stored pair");
+        self.count_removals(Removals { expired_count: 1, evicted_count: 0 });
+        1
     }
 
     /// Removes up to `most` expired fields of a hash that has others. Returns how many.

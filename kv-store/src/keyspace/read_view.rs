@@ -161,7 +161,12 @@ impl ReadView {
     }
 
     pub(crate) fn tree_of(&self, space: Space) -> Option<&Tree> {
-        if space == self.selected { Some(&self.tree) } else { self.others.get(space).map(|keys| &**keys) }
+        self.keys_of(space).map(|keys| &**keys)
+    }
+
+    #[inline]
+    pub(super) fn keys_of(&self, space: Space) -> Option<&KeyTree> {
+        if space == self.selected { Some(&self.tree) } else { self.others.get(space) }
     }
 
     /// The spaces that have stored keys, in order.

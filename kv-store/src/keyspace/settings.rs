@@ -25,6 +25,7 @@ use super::eviction::{EVICTION_SETTING, EvictionPolicy};
 use super::formula::{MEMORY_FORMULA_SETTING, MemoryFormula};
 use super::journal::message::{NOTICES_SETTING, NoticesSetting};
 use super::rehash::HASH_FUNCTION_SETTING;
+use super::space_limits::{SPACE_LIMITS_SETTING, SpaceLimits};
 use crate::base::hand_over::HandOver;
 use crate::base::limits::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::base::slots::{SLOTS_SETTING, Slots};
@@ -49,6 +50,7 @@ pub(crate) struct Settings {
     /// This and the next fields are parsed once, because each write needs them.
     pub(super) formula: MemoryFormula,
     pub(super) eviction_policy: EvictionPolicy,
+    pub(super) space_limits: SpaceLimits,
     pub(super) notices: Option<NoticesSetting>,
     /// Those of [`SLOTS_SETTING`], if it is valid.
     pub(super) slots: Option<Slots>,
@@ -74,9 +76,12 @@ impl Settings {
         let formula = formula.unwrap_or_default();
         let eviction_policy = all.get(EVICTION_SETTING).and_then(|setting| EvictionPolicy::of_name(&setting.value));
         let eviction_policy = eviction_policy.unwrap_or_default();
+        let space_limits = all.get(SPACE_LIMITS_SETTING.as_bytes()).map(|setting| SpaceLimits::decode(&setting.value));
+        let space_limits = space_limits.flatten().unwrap_or_default();
         let notices = all.get(NOTICES_SETTING).map(|setting| NoticesSetting::parse(setting.value.clone()));
 
-        let mut settings = Settings { all, rules, hash: [0; 32], formula, eviction_policy, notices, slots, hand_over };
+        let mut settings =
+            Settings { all, rules, hash: [0; 32], formula, eviction_policy, space_limits, notices, slots, hand_over };
         settings.hash = settings.computed_hash();
         Some(settings)
     }

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_wal::Index;
 
+use super::applying::memory::Trial;
 use super::journal::Journal;
 use super::journal::events::{Events, Recorder, Watched};
 use super::read_view::ReadView;
+use super::removals::Removals;
 use super::results::Results;
 use super::settings::Settings;
 use super::undo::UndoLog;
@@ -59,13 +61,12 @@ pub struct Store {
     ignores_rules: bool,
     /// The timestamp of the last entry.
     stamp_ms: u64,
-    /// Replaces the memory limit and its policy.
-    pub(crate) trial_limit_bytes: Option<u64>,
+    /// Replaces the memory limits and their policies.
+    pub(crate) trial: Option<Trial>,
     /// Whether large values are written as chunks, once the level allows it.
     may_chunk: bool,
     pub(crate) keeps_hash_function: bool,
-    pub(crate) expired_count: u64,
-    pub(crate) evicted_count: u64,
+    pub(crate) removals: SpaceMap<Removals>,
     pub(crate) changes_count: u64,
     pub(crate) results: Results,
     /// What undoes the running transaction, if it may fail.
@@ -93,11 +94,10 @@ impl Store {
             level: 1,
             ignores_rules: false,
             stamp_ms: 0,
-            trial_limit_bytes: None,
+            trial: None,
             may_chunk: true,
             keeps_hash_function: false,
-            expired_count: 0,
-            evicted_count: 0,
+            removals: SpaceMap::EMPTY,
             changes_count: 0,
             results: Results::default(),
             undo_log: None,
@@ -182,10 +182,10 @@ impl Store {
     }
 
     /// From now on, ops that would grow the state beyond this size are refused, whatever its memory
-    /// limit is, and none evicts. This is for a [`fork`](Store::fork) on which ops are tried that
-    /// will be one entry.
-    pub(crate) fn set_trial_limit(&mut self, bytes: u64) {
-        self.trial_limit_bytes = Some(bytes);
+    /// limit is, and none evicts. The limits of spaces refuse ops only if it `checks_spaces`. This
+    /// is for a [`fork`](Store::fork) on which ops are tried that will be one entry.
+    pub(crate) fn set_trial_limit(&mut self, bytes: Option<u64>, checks_spaces: bool) {
+        self.trial = Some(Trial { bytes, checks_spaces });
     }
 
     /// From now on, writes hash nothing. This is for a [`fork`](Store::fork) on which ops are
@@ -197,7 +197,7 @@ impl Store {
 
     /// Ends a [trial limit](Store::set_trial_limit): the memory limit applies again.
     pub(crate) fn clear_trial_limit(&mut self) {
-        self.trial_limit_bytes = None;
+        self.trial = None;
     }
 
     /// For a log that does not say where its level rises. Its conditions on ranges have the sums of
@@ -237,6 +237,7 @@ impl Store {
             expiry: self.expiry.clone(),
             other_expiry: self.other_expiry.clone(),
             journal: Journal::default(),
+            removals: self.removals.clone(),
             results: self.results.share(),
             undo_log: None,
             ..*self
@@ -330,12 +331,6 @@ impl Store {
     /// The events that were not taken yet; `None` if it records none.
     pub fn events_mut(&mut self) -> Option<&mut Events> {
         self.journal.recorder.as_mut().map(|recorder| &mut recorder.events)
-    }
-
-    /// How many keys it has removed because they had expired. Each `Store` counts from zero, also
-    /// if it comes from a checkpoint.
-    pub fn expired_count(&self) -> u64 {
-        self.expired_count
     }
 
     /// The keys that are present now, and will have expired when the clock is at `clock_ms`.

@@ -18,6 +18,7 @@
 //! Score       := tag 21  score:8
 //! Popped      := tag 22  key:varint  count:varint  count x bytes(element)  count:varint  count x score:8
 //! Stream      := tag 23  as `stream.rs` has it
+//! SpaceFull   := tag 26  space:varint
 //! NotHyperLogLog := tag 24  error:u8 (OtherString, Corrupt)
 //!
 //! Transaction := tag 16  held:u8 (0|1)  count:varint  count x one
@@ -40,6 +41,7 @@ use crate::base::decimal::Decimal;
 use crate::base::kind::Kind;
 use crate::base::limits::{OP_KEYS_MAX, OUTCOME_BYTES_MAX, TRANSACTION_OPS_MAX};
 use crate::base::score::Score;
+use crate::base::space::Space;
 use crate::base::version::Version;
 use crate::base::wire::{Counter, Reader, Sink};
 use crate::storage::value::{StoredValue, StoredValueRef};
@@ -70,6 +72,7 @@ const TAG_POPPED: u8 = 22;
 const TAG_STREAM: u8 = 23;
 const TAG_NOT_HYPERLOGLOG: u8 = 24;
 const TAG_DECIMALS: u8 = 25;
+const TAG_SPACE_FULL: u8 = 26;
 
 impl Outcome {
     /// Appends the encoded outcome to `out`.
@@ -109,6 +112,7 @@ impl Outcome {
             Outcome::NotANumber => out.u8(TAG_NOT_A_NUMBER),
             Outcome::NoSource => out.u8(TAG_NO_SOURCE),
             Outcome::OutOfMemory => out.u8(TAG_OUT_OF_MEMORY),
+            Outcome::SpaceFull(space) => out.byte(TAG_SPACE_FULL).varint(space.get().into()),
             Outcome::WrongType => out.u8(TAG_WRONG_TYPE),
             Outcome::NotHyperLogLog(error) => out.put(&[TAG_NOT_HYPERLOGLOG, *error as u8]),
             Outcome::Score(score) => out.byte(TAG_SCORE).put(&score.to_bytes()),
@@ -195,6 +199,7 @@ impl Source<'_> {
             TAG_NOT_A_NUMBER => Outcome::NotANumber,
             TAG_NO_SOURCE => Outcome::NoSource,
             TAG_OUT_OF_MEMORY => Outcome::OutOfMemory,
+            TAG_SPACE_FULL => Outcome::SpaceFull(Space::new(self.reader.varint()?.try_into().ok()?)),
             TAG_WRONG_TYPE => Outcome::WrongType,
             TAG_NOT_HYPERLOGLOG => {
                 [HyperLogLogError::OtherString, HyperLogLogError::Corrupt][usize::from(self.flags(1)?)].into()
@@ -295,6 +300,7 @@ mod tests {
             (Outcome::NotANumber, b"\x0a"),
             (Outcome::NoSource, b"\x0b"),
             (Outcome::OutOfMemory, b"\x0c"),
+            (Outcome::SpaceFull(Space::new(3)), b"\x1a\x03"),
             (Outcome::OtherRules, b"\x12"),
             (Outcome::WrongType, b"\x14"),
             (Outcome::Score(Score::new(1.0).unwrap()), b"\x15\xbf\xf0\0\0\0\0\0\0"),

@@ -11,6 +11,7 @@ use self::stream::StreamOutcome;
 use crate::base::decimal::Decimal;
 use crate::base::kind::WrongType;
 use crate::base::score::Score;
+use crate::base::space::Space;
 use crate::storage::value::StoredValue;
 
 pub(crate) use format::item_bytes;
@@ -107,6 +108,9 @@ pub enum Outcome {
     NoSource,
     /// The state would grow above its memory limit. Nothing changed.
     OutOfMemory,
+    /// This space would grow above a memory limit of its own, which a server can give it. Nothing
+    /// changed.
+    SpaceFull(Space),
     /// The op was checked against other [rules](crate::ReadView::rules) than those in force.
     /// Nothing changed except the clock.
     OtherRules,
@@ -137,6 +141,7 @@ impl Outcome {
             | Outcome::NotHyperLogLog(_)
             | Outcome::NoSource
             | Outcome::OutOfMemory
+            | Outcome::SpaceFull(_)
             | Outcome::OtherRules
             | Outcome::Invalid
             | Outcome::Failed { .. } => true,

@@ -203,7 +203,7 @@ impl<'a> StoredValueRef<'a> {
         self.end_ms().is_some_and(|end_ms| end_ms <= clock_ms)
     }
 
-    fn end_ms(&self) -> Option<u64> {
+    pub(crate) fn end_ms(&self) -> Option<u64> {
         let Holder::Large(collection, _) = self.holder else { return self.deadline_ms };
         self.deadline_ms.into_iter().chain(collection.end_ms()).min()
     }

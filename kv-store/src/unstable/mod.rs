@@ -25,6 +25,7 @@ pub use crate::op::clock_step::{clock_step, last_clock_step, last_clock_step_ms}
 pub use crate::op::effects::{Effect, NewExpiry, has_absolute_time};
 pub use crate::op::format::{UNDER_RULES_BYTES_MAX, write_under};
 pub use crate::op::peek::kind_of_op;
+pub use crate::persist::backup::reader::read_in_parts as read_backup_in_parts;
 pub use crate::storage::tree::{ChangedKey, Excerpt, KeyShape};
 pub use crate::types::generic::reads::length_of;
 pub use crate::types::parking::Parked;
@@ -51,6 +52,16 @@ pub mod json {
     };
 }
 
+pub mod memory {
+    //! The limits and policies of single spaces.
+
+    pub use crate::keyspace::allowance::Allowance;
+    pub use crate::keyspace::margin::Margin;
+    pub use crate::keyspace::removals::Removals;
+    pub use crate::keyspace::space_limits::{SPACE_LIMITS_SETTING, SpaceLimit, SpaceLimits, SpaceLimitsError};
+    pub use crate::keyspace::victims::{Candidate, Victims};
+}
+
 #[cfg(feature = "planted")]
 pub mod planted {
     //! Known mistakes that tests switch on.
@@ -74,6 +85,11 @@ pub fn hurry_defragmentation(is_hurried: bool) {
 /// have them.
 pub fn packed_level(view: &crate::keyspace::read_view::ReadView) -> u16 {
     view.packed_level
+}
+
+/// When a key expires: at its own time, or with the last field of a hash.
+pub fn end_ms(stored: &StoredValueRef<'_>) -> Option<u64> {
+    stored.end_ms()
 }
 
 /// The hashes of the names that a scan of a hash, set or sorted set meets from `cursor` on. Its

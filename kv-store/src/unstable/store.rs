@@ -6,14 +6,16 @@ use bytes::Bytes;
 
 use super::{Excerpt, Parts, Prepared};
 use crate::integrity::Corruption;
-use crate::memory::MemoryFormula;
-use crate::{Index, Op, Outcome, ReadView, Space, Store, StoredValue};
+use crate::memory::{EvictionPolicy, MemoryFormula};
+use crate::{Index, Op, Outcome, ReadView, Space, Store, StoredValue, StoredValueRef};
 
 pub trait StoreExt {
     fn apply_decoded(&mut self, index: Index, op: &Op<'_>, command: &[u8]) -> (Outcome, u64);
     fn changes_count(&self) -> u64;
     fn clear_trial_limit(&mut self);
     fn combined_count(&self, op: &Op<'_>) -> u64;
+    fn eviction_policy_of(&self, space: Space) -> EvictionPolicy;
+    fn excess_bytes_in(&self, space: Space) -> u64;
     fn for_each_expired_at(&self, clock_ms: u64, visit: impl FnMut(Space, &[u8], Option<&[u8]>));
     fn has_too_many_mutations(&self) -> bool;
     fn ignore_rules(&mut self);
@@ -23,8 +25,9 @@ pub trait StoreExt {
     fn parts_of(&self, command: &[u8]) -> Option<Parts>;
     fn prepare(&self, command: &[u8]) -> Prepared;
     fn replace_settings(&mut self, bytes: &[u8]) -> bool;
-    fn set_trial_limit(&mut self, bytes: u64);
+    fn set_trial_limit(&mut self, bytes: Option<u64>, checks_spaces: bool);
     fn stop_hashing(&mut self);
+    fn take_evictions(&mut self) -> Vec<(Space, Bytes)>;
 }
 
 impl StoreExt for Store {
@@ -43,6 +46,14 @@ impl StoreExt for Store {
     #[inline]
     fn combined_count(&self, op: &Op<'_>) -> u64 {
         Store::combined_count(self, op)
+    }
+    #[inline]
+    fn eviction_policy_of(&self, space: Space) -> EvictionPolicy {
+        Store::eviction_policy_of(self, space)
+    }
+    #[inline]
+    fn excess_bytes_in(&self, space: Space) -> u64 {
+        Store::excess_bytes_in(self, space)
     }
     #[inline]
     fn for_each_expired_at(&self, clock_ms: u64, visit: impl FnMut(Space, &[u8], Option<&[u8]>)) {
@@ -81,12 +92,16 @@ impl StoreExt for Store {
         Store::replace_settings(self, bytes)
     }
     #[inline]
-    fn set_trial_limit(&mut self, bytes: u64) {
-        Store::set_trial_limit(self, bytes)
+    fn set_trial_limit(&mut self, bytes: Option<u64>, checks_spaces: bool) {
+        Store::set_trial_limit(self, bytes, checks_spaces)
     }
     #[inline]
     fn stop_hashing(&mut self) {
         Store::stop_hashing(self)
+    }
+    #[inline]
+    fn take_evictions(&mut self) -> Vec<(Space, Bytes)> {
+        Store::take_evictions(self)
     }
 }
 
@@ -98,6 +113,8 @@ pub trait ReadViewExt {
     fn has_sums(&self) -> bool;
     fn is_clock_held(&self) -> bool;
     fn memory_bytes_by(&self, formula: MemoryFormula) -> u64;
+    fn memory_bytes_in(&self, space: Space) -> u64;
+    fn memory_bytes_of(&self, key: &[u8], stored: &StoredValueRef<'_>) -> u64;
     fn of_pairs(clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, StoredValue)>) -> ReadView;
     fn owns(&self, key: &[u8]) -> bool;
     fn prefetch_ops<'a>(&self, commands: impl IntoIterator<Item = &'a [u8]>);
@@ -134,6 +151,14 @@ impl ReadViewExt for ReadView {
     #[inline]
     fn memory_bytes_by(&self, formula: MemoryFormula) -> u64 {
         ReadView::memory_bytes_by(self, formula)
+    }
+    #[inline]
+    fn memory_bytes_in(&self, space: Space) -> u64 {
+        ReadView::memory_bytes_in(self, space)
+    }
+    #[inline]
+    fn memory_bytes_of(&self, key: &[u8], stored: &StoredValueRef<'_>) -> u64 {
+        ReadView::memory_bytes_of(self, key, stored)
     }
     #[inline]
     fn of_pairs(clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, StoredValue)>) -> ReadView {

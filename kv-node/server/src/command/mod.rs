@@ -282,7 +282,7 @@ pub(crate) fn dispatch(client: &mut Client, request: Request<'_>) -> Handled {
             let has_tracked_script =
                 client.tracking.is_some() && connection::tracking::note_request(client, command, request);
             // A client without an id repeats a request that was counted, unless it runs a script.
-            if client.node.eviction.uses.are_wanted() && (client.id() != 0 || client.in_script) {
+            if client.node.eviction.uses.are_wanted(client.database) && (client.id() != 0 || client.in_script) {
                 note_use(client, command, request);
             }
             let action = table::run(command, client, request.args);
@@ -310,7 +310,7 @@ fn note_use(client: &Client, command: &Spec, request: Request<'_>) {
 
 /// Whether the keys that this client reads and writes count as used.
 fn touches_keys(client: &Client) -> bool {
-    client.node.eviction.uses.are_wanted() && !client.connection.activity.touches_nothing.load(Relaxed)
+    client.node.eviction.uses.are_wanted(client.database) && !client.connection.activity.touches_nothing.load(Relaxed)
 }
 
 /// The command of a request, if the request is valid and the node can run it now.

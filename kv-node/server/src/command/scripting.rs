@@ -251,7 +251,7 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let lacks_room = node.backend.with_state(|state| {
         state.memory_limit_bytes().is_some_and(|limit| state.memory_bytes() + text.len() as u64 + ROOM_BYTES > limit)
     });
-    let is_full = lacks_room && node.eviction.policy() == kv_store::memory::EvictionPolicy::NoEviction;
+    let is_full = lacks_room && node.replication.with_store(kv_store::Store::writes_evict) != Some(true);
     let stays_here = is_full || text.len() > VALUE_BYTES_MAX;
     // The rest of a transaction is handled before the op is applied.
     if stays_here || client.in_transaction_or_script {

@@ -537,7 +537,9 @@ fn replies(parts: Vec<Part>, outcome: Outcome, node: &Node) -> Frame {
     let outcomes = match outcome {
         Outcome::Transaction { held: true, outcomes } => outcomes,
         Outcome::Transaction { held: false, .. } => return Frame::NullArray,
-        limit @ (Outcome::OutOfMemory | Outcome::Failed { .. }) => return errors::aborted(reply_to_write(limit)),
+        limit @ (Outcome::OutOfMemory | Outcome::SpaceFull(_) | Outcome::Failed { .. }) => {
+            return errors::aborted(reply_to_write(limit));
+        }
         refused => return reply_to_write(refused),
     };
     let mut outcomes = outcomes.into_iter();

@@ -166,6 +166,9 @@ pub(crate) fn reply_to_write(outcome: Outcome) -> Frame {
         Outcome::NotHyperLogLog(HyperLogLogError::Corrupt) => Frame::error("INVALIDOBJ Corrupted HLL object detected"),
         Outcome::NoSource => Frame::error("ERR no such key"),
         Outcome::OutOfMemory => Frame::error("OOM command not allowed when used memory > 'maxmemory'."),
+        Outcome::SpaceFull(database) => {
+            Frame::error(format!("OOM command not allowed when used memory > 'maxmemory' of database {database}."))
+        }
         Outcome::Overflow => Frame::error("ERR increment or decrement would overflow"),
         Outcome::TooLarge => Frame::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
         Outcome::Invalid => Frame::error(UNKNOWN_OP),

@@ -7,6 +7,7 @@ use kv_store::ReadView;
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, MEMORY_FORMULA_SETTING};
 use kv_store::unstable::SLOTS_SETTING;
+use kv_store::unstable::memory::SPACE_LIMITS_SETTING;
 
 use super::Replication;
 
@@ -25,8 +26,9 @@ pub const NO_USERS_MARK: &[u8] = b"no-users";
 
 /// Protected mode is not among them, because a restored cluster begins closed. Nor are the users,
 /// which a backup or a restore can leave out.
-pub const KEPT: [&[u8]; 6] = [
+pub const KEPT: [&[u8]; 7] = [
     EVICTION_SETTING,
+    SPACE_LIMITS_SETTING.as_bytes(),
     MEMORY_FORMULA_SETTING,
     NOTICES_SETTING,
     SCRIPT_TIMEOUT.as_bytes(),

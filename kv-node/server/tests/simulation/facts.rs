@@ -115,7 +115,7 @@ impl Facts {
         // An order without any of the others is as good as one with them.
         let may_matter = commands().any(|command| {
             use Command::{BlockingPop, Pop, Push, ReadGroup, SetDenied, SetFull};
-            matches!(command, Push(_) | Pop | BlockingPop | ReadGroup | SetFull(_) | SetDenied(_))
+            matches!(command, Push(_) | Pop | BlockingPop | ReadGroup | SetFull(..) | SetDenied(_))
                 || command.changes_cell()
         });
         if may_matter && !has_left_trace && !must_leave_trace { None } else { Some(has_left_trace) }

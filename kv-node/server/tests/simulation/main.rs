@@ -18,6 +18,7 @@
 
 #![cfg(target_os = "linux")]
 
+mod caches;
 mod cells;
 mod clients;
 mod closings;

@@ -156,7 +156,7 @@ impl Model<'_> {
             }
             Command::Unsubscribe(number) => _ = state.subscriptions.remove(&number),
             Command::Watch { .. } => _ = state.watchers.insert(connection),
-            Command::SetFull(is_full) => state.is_full = is_full,
+            Command::SetFull(is_full, _) => state.is_full = is_full,
             Command::SetDenied(is_denied) => state.is_denied = is_denied,
             _ => unreachable!("{command:?} is on data"),
         }

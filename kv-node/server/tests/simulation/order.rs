@@ -266,7 +266,7 @@ fn may_unblock(operation: &Operation, other: &Operation, lacks_victim: bool) -> 
     let do_meet = |pair: (Command, Command)| match pair {
         (Push(_) | Pop | BlockingPop, Push(_) | Pop | BlockingPop | ListQueue) => true,
         (ReadGroup, ReadGroup | CountPending) => true,
-        (SetFull(_), other) => other.adds_data() || matches!(other, Cell(_)),
+        (SetFull(..), other) => other.adds_data() || matches!(other, Cell(_)),
         // A key with a TTL is evicted instead of refusing a write.
         (Cell(CellCommand::Set { ttl: Some(_), .. } | CellCommand::Prolong), other) => {
             lacks_victim && other.adds_data()

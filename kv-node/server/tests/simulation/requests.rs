@@ -58,8 +58,16 @@ pub(crate) enum Command {
     },
     /// Its request is large enough to count against the limit of the clients' buffers.
     Echo,
-    SetFull(bool),
+    SetFull(bool, Limit),
     SetDenied(bool),
+}
+
+/// The memory limit that the operator lowers. The clients use one database, so both have the same
+/// model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Limit {
+    OfCluster,
+    OfDatabase,
 }
 
 /// What [`Command::Append`] adds to a value.
@@ -87,7 +95,10 @@ impl Command {
             Command::Watch { has_absent_key: false } => "WATCH free:watched".to_owned(),
             Command::Watch { has_absent_key: true } => "WATCH free:watched free:absent".to_owned(),
             Command::Echo => format!("ECHO {}", "x".repeat(ECHO_BYTES)),
-            Command::SetFull(is_full) => format!("CONFIG SET maxmemory {}", if is_full { "1" } else { "64mb" }),
+            Command::SetFull(is_full, limit) => {
+                let setting = if limit == Limit::OfCluster { "maxmemory " } else { "maxmemory-databases 0=" };
+                format!("CONFIG SET {setting}{}", if is_full { "1" } else { "64mb" })
+            }
             Command::SetDenied(true) => "ACL SETUSER app resetkeys ~free:*".to_owned(),
             Command::SetDenied(false) => "ACL SETUSER app ~guarded".to_owned(),
         }

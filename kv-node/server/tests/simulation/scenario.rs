@@ -11,7 +11,7 @@ use crate::cells::CellCommand;
 use crate::clients::{self, Client};
 use crate::history::Operation;
 use crate::network::within;
-use crate::requests::{Command, Form, Key, Outcome, Request};
+use crate::requests::{Command, Form, Key, Limit, Outcome, Request};
 use crate::resp::Value;
 use crate::scene::{Disturbance, Phase, Route, Scene};
 use crate::shards::mover;
@@ -111,11 +111,14 @@ pub(crate) async fn succeeds(scene: &Scene, route: Route, line: &str, is_right: 
     }
 }
 
-/// Now and then lowers the memory limit or takes a permission away, for a moment.
+/// Now and then lowers a memory limit or takes a permission away, for a moment.
 async fn operate(scene: Arc<Scene>) {
     while scene.phase() == Phase::Faults {
         sleep(within(Duration::from_secs(1))).await;
-        let change = if fastrand::bool() { Command::SetFull } else { Command::SetDenied };
+        // Databases have limits only once the cluster is upgraded.
+        let limit = if scene.settings.versions || fastrand::bool() { Limit::OfCluster } else { Limit::OfDatabase };
+        let changes_limit = fastrand::bool();
+        let change = |is_on| if changes_limit { Command::SetFull(is_on, limit) } else { Command::SetDenied(is_on) };
         insist(&scene, Request::plain(change(true))).await;
         sleep(within(Duration::from_millis(150))).await;
         insist(&scene, Request::plain(change(false))).await;

@@ -25,8 +25,8 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("Load balancers and Sentinel", "follower-mode strict-ping report-as-primary sentinel-listen sentinel-name"),
     (
         "Memory and client limits",
-        "max-memory maxmemory-policy max-clients max-request-memory max-unread-bytes max-unread-bytes-total \
-         client-output-buffer-limit catch-up-restart-bytes",
+        "max-memory maxmemory-policy maxmemory-databases max-clients max-request-memory max-unread-bytes \
+         max-unread-bytes-total client-output-buffer-limit catch-up-restart-bytes",
     ),
     (
         "Timeouts, elections and leases",

@@ -7,6 +7,7 @@ use kv_server::unstable::node::bootstrap;
 use kv_server::unstable::pubsub::notifications::{Classes, LETTERS};
 use kv_server::unstable::replication::empty_start::Policy;
 use kv_store::memory::EvictionPolicy;
+use kv_store::unstable::memory::{SpaceLimits, SpaceLimitsError};
 
 use crate::cli::settings::units::bytes;
 
@@ -21,6 +22,10 @@ pub(in crate::cli) struct FirstSettings {
     /// applies once all nodes have it.
     #[arg(long, value_name = "POLICY", default_value = "noeviction", value_parser = policy)]
     maxmemory_policy: EvictionPolicy,
+    /// Give databases a memory limit or a policy of their own. An example is
+    /// 1=256mb:allkeys-lru,2=1gb. A changed value applies once all nodes have it.
+    #[arg(long, value_name = "DB=SIZE:POLICY,...", default_value = "", value_parser = database_limits)]
+    pub(in crate::cli) maxmemory_databases: SpaceLimits,
     /// Send these classes of keyspace notifications, such as Ex. A changed value applies once all
     /// nodes have it.
     #[arg(long, value_name = "CLASSES", default_value = "", value_parser = classes)]
@@ -59,6 +64,10 @@ fn policy(text: &str) -> Result<EvictionPolicy, String> {
     EvictionPolicy::of_name(text.as_bytes()).ok_or_else(|| format!("expected one of {}", names.join(", ")))
 }
 
+pub(in crate::cli) fn database_limits(text: &str) -> Result<SpaceLimits, SpaceLimitsError> {
+    SpaceLimits::parse(text, |size| bytes(size).ok())
+}
+
 fn classes(text: &str) -> Result<String, String> {
     Classes::parse(text.as_bytes())
         .map(|classes| classes.text())
@@ -73,6 +82,7 @@ impl FirstSettings {
             is_unlimited: self.max_memory == MemoryLimit::Bytes(0),
             automatic_limit_bytes: automatic_limit_bytes(),
             policy: policy.map(|policy| policy.name().to_owned()),
+            database_limits: Some(self.maxmemory_databases.to_string()).filter(|limits| !limits.is_empty()),
             classes: Some(self.notify_keyspace_events.clone()).filter(|classes| !classes.is_empty()),
             empty_start,
         }

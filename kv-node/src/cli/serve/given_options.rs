@@ -7,6 +7,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use kv_server::unstable::replication::given_options::{ClusterOption, Values};
 use kv_store::memory::EvictionPolicy;
+use kv_store::unstable::memory::SpaceLimits;
 
 use super::first_settings::MemoryLimit;
 
@@ -43,6 +44,7 @@ fn value_of(option: ClusterOption, matches: &ArgMatches) -> Option<String> {
         return None;
     }
     Some(match option {
+        ClusterOption::DatabaseLimits => matches.get_one::<SpaceLimits>(id)?.to_string(),
         ClusterOption::Policy => matches.get_one::<EvictionPolicy>(id)?.name().to_owned(),
         ClusterOption::MaxMemory => matches.get_one::<MemoryLimit>(id)?.bytes()?.to_string(),
         ClusterOption::Notifications => matches.get_one::<String>(id)?.clone(),

@@ -22,7 +22,7 @@ impl Applying<'_> {
     /// Fails if the memory limit has no room for elements of these sizes in the collection of
     /// `key`.
     pub(crate) fn allow_growth(&self, key: &[u8], sizes: impl IntoIterator<Item = usize>) -> Result<(), Outcome> {
-        if self.limits.op_bytes.is_none() {
+        if self.limits.are_absent() {
             return Ok(());
         }
         let bytes: u64 = sizes.into_iter().map(|bytes| (bytes + ELEMENT_BYTES) as u64).sum();

@@ -6,6 +6,7 @@
 //! | [`events`] | which key has changed, with its value before and after | watches, client-side caching |
 //! | [`message`] | the name of the change; what was published | keyspace notifications, Pub/Sub |
 //! | [`mutation`] | which bytes or elements have changed | Redis replicas, the final values of scripts |
+//! | evictions | which keys were evicted | the listing of an archive |
 //!
 //! A part is recorded only on request. The journal exists only in memory, and a rollback drops what
 //! it has undone.
@@ -15,9 +16,13 @@ mod expiry_notices;
 pub(crate) mod message;
 pub(crate) mod mutation;
 
+use bytes::Bytes;
+
 use self::events::{EventsPosition, Recorder};
 use self::expiry_notices::HeldNotice;
-use self::mutation::Mutation;
+use self::mutation::{Mutation, owned};
+use super::store::Store;
+use crate::base::space::Space;
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
@@ -28,6 +33,7 @@ pub(crate) struct Journal {
     /// The size of the mutations since they were last taken, including those that were undone.
     mutations_bytes: usize,
     mutations_bytes_max: Option<usize>,
+    evictions: Option<Vec<(Space, Bytes)>>,
 }
 
 /// The end of each part of the journal at one moment.
@@ -37,6 +43,7 @@ pub(crate) struct JournalPosition {
     messages_count: usize,
     held_count: usize,
     mutations_count: usize,
+    evictions_count: usize,
 }
 
 impl Journal {
@@ -44,7 +51,9 @@ impl Journal {
         let ends = self.recorder.as_ref().map(|recorder| (recorder.events.end(), recorder.messages.len()));
         let (events, messages_count) = ends.unwrap_or_default();
         let mutations_count = self.mutations.as_ref().map_or(0, Vec::len);
-        JournalPosition { events, messages_count, held_count: self.held_notices.len(), mutations_count }
+        let evictions_count = self.evictions.as_ref().map_or(0, Vec::len);
+        let held_count = self.held_notices.len();
+        JournalPosition { events, messages_count, held_count, mutations_count, evictions_count }
     }
 
     /// Drops everything after `end`.
@@ -56,6 +65,9 @@ impl Journal {
         self.held_notices.truncate(end.held_count);
         if let Some(mutations) = &mut self.mutations {
             mutations.truncate(end.mutations_count);
+        }
+        if let Some(evictions) = &mut self.evictions {
+            evictions.truncate(end.evictions_count);
         }
     }
 
@@ -70,6 +82,12 @@ impl Journal {
         }
     }
 
+    pub(crate) fn record_eviction(&mut self, space: Space, key: &[u8]) {
+        if let Some(evictions) = &mut self.evictions {
+            evictions.push((space, owned(key)));
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.mutations_bytes_max.is_some_and(|bytes_max| self.mutations_bytes > bytes_max)
     }
@@ -77,5 +95,13 @@ impl Journal {
     /// Sets whether the next events are caused by expiry or eviction. Returns the previous setting.
     pub(crate) fn set_automatic(&mut self, is_automatic: bool) -> bool {
         self.recorder.as_mut().is_some_and(|recorder| std::mem::replace(&mut recorder.is_automatic, is_automatic))
+    }
+}
+
+impl Store {
+    /// The keys that it has evicted since the last call. It records them only from the first call
+    /// on.
+    pub(crate) fn take_evictions(&mut self) -> Vec<(Space, Bytes)> {
+        self.journal.evictions.replace(Vec::new()).unwrap_or_default()
     }
 }

@@ -1,4 +1,4 @@
-//! Sets the memory limit, and evicts keys to keep it.
+//! Sets the memory limit, and evicts keys to keep it and the limits of spaces.
 
 use kv_wal::Index;
 
@@ -8,7 +8,10 @@ use crate::base::space::Space;
 use crate::base::version::Version;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::applying::memory::counted_bytes;
+use crate::keyspace::margin::Margin;
+use crate::keyspace::removals::Removals;
 use crate::keyspace::store::{EXPIRED_REMOVED_MAX, Store};
+use crate::keyspace::victims::Victims;
 use crate::op::Op;
 use crate::outcome::Outcome;
 
@@ -25,54 +28,91 @@ impl Applying<'_> {
 
     /// The keys were chosen on an earlier state, maybe under another policy or limit.
     pub(super) fn evict(&mut self, keys: &[(&[u8], Version)]) -> Outcome {
-        let evictable = self.store.evictable();
+        let space = self.space();
+        let has_leases = self.store.has_leases();
         let mut count = 0;
         for (key, version) in keys {
-            if self.store.excess_bytes() == 0 || self.store.selected == Space::SYSTEM {
+            if self.store.excess_bytes() == 0 && self.store.excess_bytes_in(space) == 0 || space == Space::SYSTEM {
                 break;
             }
             let chosen = self.live(key).filter(|stored| stored.version == *version);
-            if chosen.is_some_and(|stored| self.store.may_evict(evictable, self.store.selected, key, &stored)) {
+            if chosen.is_some_and(|stored| self.store.may_evict(has_leases, space, key, &stored)) {
                 self.remove(key, &["evicted"]);
+                self.store.journal.record_eviction(space, key);
                 count += 1;
             }
         }
-        self.store.evicted_count += count;
+        if count > 0 {
+            self.store.count_removals(Removals { expired_count: 0, evicted_count: count });
+        }
         Outcome::Count(count)
     }
 
-    /// Runs the ops of an entry. In a cache, it then evicts what they have added above the ceiling.
-    /// If the keys do not suffice, an entry that began above the ceiling is refused, provided that
-    /// it `may_be_refused`. So no sequence of such entries exceeds one budget.
+    /// Runs the ops of an entry. In a cache, it then evicts what they have added above the ceiling,
+    /// or above the margin of the spaces. If the keys do not suffice, an entry that began above one
+    /// of these is refused, provided that it `may_be_refused`. So no sequence of such entries
+    /// exceeds one budget.
     pub(super) fn making_room(&mut self, may_be_refused: bool, run: impl FnOnce(&mut Self) -> Outcome) -> Outcome {
-        let Some(ceiling_bytes) = self.limits.evicts_above_bytes else { return run(self) };
-        let before_bytes = self.store.memory_bytes();
-        let evicted_count = self.store.evicted_count;
-        let savepoint = (may_be_refused && before_bytes > ceiling_bytes).then(|| self.store.savepoint());
+        let ceiling_bytes = self.limits.evicts_above_bytes;
+        let margin = self.limits.margin.filter(|_| self.store.trial.is_none());
+        if ceiling_bytes.is_none() && margin.is_none() {
+            return run(self);
+        }
+        let target_bytes = ceiling_bytes.map(|bytes| bytes.max(self.store.memory_bytes()));
+        let is_above = target_bytes > ceiling_bytes || margin.is_some_and(Margin::was_exceeded);
+        let before = (may_be_refused && is_above).then(|| (self.store.savepoint(), self.store.removals.clone()));
         let outcome = run(self);
+
         self.store.journal.set_automatic(true);
-        let has_room = self.evict_down_to(ceiling_bytes.max(before_bytes));
+        let full_space = margin.and_then(|margin| self.evict_into(margin));
+        let has_room = target_bytes.is_none_or(|target_bytes| {
+            self.evict_needed(&Victims::OF_STORE, |store| store.memory_bytes().saturating_sub(target_bytes))
+        });
         self.store.journal.set_automatic(false);
-        let Some(savepoint) = savepoint.filter(|_| !has_room) else { return outcome };
+
+        let Some((savepoint, removals)) = before.filter(|_| full_space.is_some() || !has_room) else { return outcome };
         self.store.restore(savepoint);
-        (self.changes, self.store.evicted_count) = (0, evicted_count);
-        Outcome::OutOfMemory
+        self.store.removals = removals;
+        self.changes = 0;
+        full_space.map_or(Outcome::OutOfMemory, Outcome::SpaceFull)
     }
 
-    /// Evicts random keys, and those of this entry last. Returns whether it has found enough.
-    fn evict_down_to(&mut self, target_bytes: u64) -> bool {
+    /// Evicts from the spaces that overdraw their margin. Returns one of them if that does not
+    /// suffice.
+    #[inline]
+    fn evict_into(&mut self, margin: Margin) -> Option<Space> {
+        let debtors = margin.debtors(self.store);
+        if debtors.is_empty() {
+            return None;
+        }
+        for space in debtors {
+            let needed_bytes = |store: &Store| margin.overdraft_bytes(store).min(store.excess_bytes_in(space));
+            self.evict_needed(&[Victims::In(space)], needed_bytes);
+        }
+        margin.debtors(self.store).first().copied()
+    }
+
+    /// Evicts random keys of the first victims that have any, and those of this entry last, until
+    /// no more bytes are needed. Returns whether it has found enough.
+    #[inline]
+    fn evict_needed(&mut self, victims: &[Victims], needed_bytes: impl Fn(&Store) -> u64) -> bool {
         let mut seed = self.index.get();
-        while self.store.memory_bytes() > target_bytes {
-            if self.store.remove_expired(EXPIRED_REMOVED_MAX) > 0 {
+        while let bytes @ 1.. = needed_bytes(self.store) {
+            let expired_count = match *victims {
+                [Victims::In(space)] => {
+                    self.in_space(space, |entry| entry.store.remove_expired_here(EXPIRED_REMOVED_MAX))
+                }
+                _ => self.store.remove_expired(EXPIRED_REMOVED_MAX),
+            };
+            if expired_count > 0 {
                 continue;
             }
-            let needed_bytes = self.store.memory_bytes() - target_bytes;
-            let drawn = draw(self.store, split_mix(&mut seed), self.index, needed_bytes);
-            if drawn.is_empty() {
-                return false;
-            }
+
+            let seed = split_mix(&mut seed);
+            let mut draws = victims.iter().map(|victims| draw(self.store, *victims, seed, self.index, bytes));
+            let Some(drawn) = draws.find(|drawn| !drawn.is_empty()) else { return false };
             for (space, key, version) in drawn {
-                if self.store.memory_bytes() > target_bytes {
+                if needed_bytes(self.store) > 0 {
                     self.run(&Op::Evict { keys: vec![(&key, version)] }.in_space(space));
                 }
             }
@@ -86,11 +126,11 @@ impl Applying<'_> {
 ///
 /// It stops early when the keys certainly free `needed_bytes`. That changes no state, because later
 /// ones would not be evicted. Most writes need one key, and each draw misses the CPU's caches.
-fn draw(store: &Store, seed: u64, entry: Index, needed_bytes: u64) -> Vec<(Space, Vec<u8>, Version)> {
+fn draw(store: &Store, victims: Victims, seed: u64, entry: Index, needed_bytes: u64) -> Vec<(Space, Vec<u8>, Version)> {
     let mut older = Vec::new();
     let mut own = Vec::new();
     let mut freed_bytes_min = 0;
-    for (space, key, stored) in store.eviction_candidates(DRAWS_COUNT_MAX, seed).take(DRAWN_COUNT) {
+    for (space, key, stored) in victims.draw(store, DRAWS_COUNT_MAX, seed).take(DRAWN_COUNT) {
         let victim = (space, key.to_vec(), stored.version);
         if stored.version.index == entry {
             own.push(victim);
@@ -127,12 +167,12 @@ mod tests {
 
         let entry = Index::new(29);
         for seed in 0..200 {
-            let all = draw(&store, seed, entry, u64::MAX);
+            let all = draw(&store, Victims::CommonPolicy, seed, entry, u64::MAX);
             assert!(all.iter().all(|(.., version)| version.index != entry));
-            assert_eq!(draw(&store, seed, entry, 64), all[..1]);
+            assert_eq!(draw(&store, Victims::CommonPolicy, seed, entry, 64), all[..1]);
 
             let needed_bytes = 1 + seed * 200;
-            let some = draw(&store, seed, entry, needed_bytes);
+            let some = draw(&store, Victims::CommonPolicy, seed, entry, needed_bytes);
             assert!(all.starts_with(&some));
             let mut after = store.fork();
             let removal = Op::Delete { keys: some.iter().map(|(_, key, _)| &key[..]).collect() };

@@ -131,7 +131,19 @@ impl Store {
 
 impl Applying<'_> {
     /// Runs an op of a kind that is allowed in a transaction.
+    #[inline]
     fn run(&mut self, op: &Op<'_>) -> Outcome {
+        let mut outcome = self.dispatch(op);
+        // The types know only that there is no room. These ops reach other spaces, and say where.
+        if matches!(outcome, Outcome::OutOfMemory)
+            && !matches!(op, Op::InSpace { .. } | Op::SwapSpaces { .. } | Op::Copy { .. } | Op::CopyToSpace { .. })
+        {
+            outcome = self.refusal_in(self.space());
+        }
+        outcome
+    }
+
+    fn dispatch(&mut self, op: &Op<'_>) -> Outcome {
         match op {
             Op::Put { key, value, condition, deadline, want_previous } => {
                 self.put(key, value, *condition, *deadline, *want_previous)
@@ -144,7 +156,7 @@ impl Applying<'_> {
             Op::DeleteRange { from, to } => self.delete_range(from, *to),
             Op::Clear => self.clear(),
             Op::ClearAll => self.clear_all(),
-            Op::SwapSpaces { a, b } => self.moving_keys(|entry| entry.swap_spaces(*a, *b)),
+            Op::SwapSpaces { a, b } => self.swapping([*a, *b], |entry| entry.swap_spaces(*a, *b)),
             Op::InSpace { space, op } => self.in_space(*space, |entry| entry.run(op)),
             Op::ChangeBits { key, steps } => self.change_bits(key, steps),
             Op::CombineBits { key, operator, sources } => self.combine_bits(key, *operator, sources),

@@ -12,6 +12,7 @@ use crate::base::limits::{
     OP_BYTES_MAX, OUTCOME_BYTES_MAX, TRANSACTION_COPIED_BYTES_MAX, TRANSACTION_OPS_MAX, TRANSACTION_VALUE_BYTES_MAX,
 };
 use crate::base::planted::{self, Mistake};
+use crate::keyspace::allowance::Allowance;
 use crate::keyspace::applying::memory::Limits;
 use crate::keyspace::applying::{Applying, OUTCOME_HEADER_BYTES_MAX};
 use crate::op::condition::{Compare, Failure, Relation, Target};
@@ -46,7 +47,7 @@ impl Applying<'_> {
     }
 
     pub(super) fn transaction(&mut self, held: bool, ops: &[Op<'_>], failure: Failure) -> Outcome {
-        if failure != Failure::Strict && self.limits.op_bytes.is_none() && ops.iter().all(cannot_fail) {
+        if failure != Failure::Strict && self.limits.are_absent() && ops.iter().all(cannot_fail) {
             return Outcome::Transaction { held, outcomes: self.run_all(ops) };
         }
         self.store.begin_undo_log();
@@ -62,15 +63,16 @@ impl Applying<'_> {
 
     /// Returns the outcome of each op, or that of a transaction that must be undone.
     fn run_within_limits(&mut self, ops: &[Op<'_>], failure: Failure) -> Result<Vec<Outcome>, Outcome> {
-        let growing_bytes = self.store.growing_bytes();
-        let final_limit_bytes = match failure {
-            Failure::Undo | Failure::GoOn | Failure::Strict | Failure::StrictOnParts => None,
-            Failure::GoOnWithinLimits => std::mem::replace(&mut self.limits.op_bytes, self.limits.budget_bytes),
-            Failure::UndoWithoutMemoryLimit => {
-                self.limits = Limits::default();
-                None
+        let mut allowance = Allowance::default();
+        match failure {
+            Failure::Undo | Failure::GoOn | Failure::Strict | Failure::StrictOnParts => {}
+            Failure::GoOnWithinLimits => {
+                allowance = Allowance::new(self.store, self.limits.op_bytes);
+                self.limits.op_bytes = self.limits.budget_bytes;
+                self.limits.checks_spaces = false;
             }
-        };
+            Failure::UndoWithoutMemoryLimit => self.limits = Limits::default(),
+        }
         self.counts_copies = matches!(failure, Failure::GoOnWithinLimits | Failure::UndoWithoutMemoryLimit);
         let mut outcomes = Vec::with_capacity(ops.len());
         let mut bytes = OUTCOME_HEADER_BYTES_MAX;
@@ -83,8 +85,11 @@ impl Applying<'_> {
             if bytes - self.shared_bytes > OUTCOME_BYTES_MAX || has_written_too_much {
                 return Err(Outcome::TooLarge);
             }
-            // Only the budget refuses an op of such a transaction.
-            if failure == Failure::GoOnWithinLimits && outcome == Outcome::OutOfMemory || self.exceeds_budget() {
+            // Only the budget refuses an op of such a transaction, and a limit a swap.
+            if failure == Failure::GoOnWithinLimits && matches!(outcome, Outcome::OutOfMemory | Outcome::SpaceFull(_)) {
+                return Err(outcome);
+            }
+            if self.exceeds_budget() {
                 return Err(Outcome::OutOfMemory);
             }
             if undoes(failure, &outcome) {
@@ -92,12 +97,7 @@ impl Applying<'_> {
             }
             outcomes.push(outcome);
         }
-        if final_limit_bytes
-            .is_some_and(|limit| self.store.memory_bytes() > limit && self.store.growing_bytes() > growing_bytes)
-        {
-            return Err(Outcome::OutOfMemory);
-        }
-        Ok(outcomes)
+        allowance.refusal(self.store).map_or(Ok(outcomes), Err)
     }
 
     /// Needs no undo log.

@@ -9,7 +9,7 @@
 //! [`inspect`] only the two ends of a file.
 
 mod format;
-mod reader;
+pub(crate) mod reader;
 mod writer;
 
 use std::io;

@@ -20,6 +20,7 @@ use crate::keyspace::read_view::ReadView;
 use crate::keyspace::settings::Settings;
 use crate::keyspace::store::Store;
 use crate::storage::digest::Secret;
+use crate::storage::value::{KEY_OVERHEAD_BYTES, StoredValueRef};
 
 /// Size of the read buffer.
 const INPUT_BYTES: usize = 128 << 10;
@@ -35,17 +36,46 @@ const INPUT_BYTES: usize = 128 << 10;
 pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSummary), BackupError> {
     let mut input = Input::new(input);
     let header = input.header()?;
-    let BackupSummary { clock_ms, memory_limit_bytes, .. } = header.summary;
-    let mut empty = ReadView::empty(Some(Secret::new(secret)), clock_ms, memory_limit_bytes);
-    empty.is_extended = header.is_extended;
+    let (empty, crc) = input.empty_state(&header, Some(Secret::new(secret)))?;
     let mut loading = Loading::new(empty);
-    let (summary, settings) = scan(input, &header, |item| match item {
+    let summary = scan(input, &header, crc, |item| match item {
         Some((space, item)) => loading.push(space, item),
         None => loading.close_collection(),
     })?;
-    let mut store = loading.finish();
-    store.state.settings = settings.map(Arc::new);
-    Ok((store, summary))
+    Ok((loading.finish(), summary))
+}
+
+/// Like [`read`], but it gives `visit` one small store after the other, each with the settings and
+/// the next whole keys. So it needs little more memory than the largest key. Only its result tells
+/// whether the backup was intact.
+///
+/// # Errors
+///
+/// As for [`read`].
+pub fn read_in_parts(input: &mut dyn Read, mut visit: impl FnMut(Store)) -> Result<BackupSummary, BackupError> {
+    const PART_BYTES: u64 = 1 << 20;
+
+    let mut input = Input::new(input);
+    let header = input.header()?;
+    let (empty, crc) = input.empty_state(&header, Some(Secret::new([0; 32])))?;
+    let mut loading = Loading::new(empty.clone());
+    let mut part_bytes = 0;
+    scan(input, &header, crc, |item| {
+        let is_complete = item.is_none_or(|(_, item)| matches!(item, Item::Pair(..)) && part_bytes >= PART_BYTES);
+        if is_complete {
+            if !loading.close_collection() {
+                return false;
+            }
+            visit(std::mem::replace(&mut loading, Loading::new(empty.clone())).finish());
+            part_bytes = 0;
+        }
+
+        item.is_none_or(|(space, item)| {
+            let (Item::Pair(key, StoredValueRef { value, .. }) | Item::Element(key, value, _)) = item;
+            part_bytes += (key.len() + value.len()) as u64 + KEY_OVERHEAD_BYTES;
+            loading.push(space, item)
+        })
+    })
 }
 
 /// Reads a backup from `input`, up to its end, verifies every byte, and keeps none of them. See
@@ -57,7 +87,8 @@ pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSumm
 pub fn verify(input: &mut dyn Read) -> Result<BackupSummary, BackupError> {
     let mut input = Input::new(input);
     let header = input.header()?;
-    scan(input, &header, |_| true).map(|(summary, _)| summary)
+    let (_, crc) = input.empty_state(&header, None)?;
+    scan(input, &header, crc, |_| true)
 }
 
 /// Reads only the beginning of a backup. Returns a view without keys that has its
@@ -68,12 +99,8 @@ pub fn verify(input: &mut dyn Read) -> Result<BackupSummary, BackupError> {
 /// As for [`read`], as far as the beginning shows it.
 pub fn read_settings(input: &mut dyn Read) -> Result<ReadView, BackupError> {
     let mut input = Input::new(input);
-    let Header { summary, mut crc, has_settings, .. } = input.header()?;
-    let mut view = ReadView::empty(None, summary.clock_ms, summary.memory_limit_bytes);
-    if has_settings {
-        view.settings = Some(Arc::new(input.settings(&mut crc)?));
-    }
-    Ok(view)
+    let header = input.header()?;
+    Ok(input.empty_state(&header, None)?.0)
 }
 
 /// Reads only the first and the last bytes of a backup, which say what is in it. The pairs may be
@@ -106,17 +133,16 @@ pub fn inspect(file: &mut (impl Read + Seek)) -> Result<BackupSummary, BackupErr
     footer.ok_or(BackupError::Incomplete { bytes })
 }
 
-/// Reads and verifies a backup after its header, and gives each item to `take`, and then `None`.
-/// `take` returns whether that is valid.
+/// Reads and verifies a backup after its settings, up to which it has the checksum `crc`. It gives
+/// each item to `take`, and then `None`. `take` returns whether that is valid.
 fn scan(
     mut input: Input<&mut dyn Read>,
     header: &Header,
+    mut crc: u32,
     mut take: impl FnMut(Option<(Space, Item<'_>)>) -> bool,
-) -> Result<(BackupSummary, Option<Settings>), BackupError> {
-    let Header { summary: header, crc: header_crc, is_extended, has_settings } = *header;
+) -> Result<BackupSummary, BackupError> {
+    let Header { summary: header, crc: header_crc, is_extended, .. } = *header;
     let mut content = Content::default();
-    let mut crc = header_crc;
-    let settings = has_settings.then(|| input.settings(&mut crc)).transpose()?;
     let mut body = Vec::new();
     let mut before = None::<(Space, Vec<u8>)>;
     loop {
@@ -131,7 +157,7 @@ fn scan(
                 let computed = format::footer(&content.complete(header), header_crc, crc);
                 let summary =
                     format::read_footer(&footer, &header, header_crc).filter(|_| footer == computed && take(None));
-                return summary.ok_or_else(damaged).and_then(|summary| Ok((input.end(summary)?, settings)));
+                return summary.ok_or_else(damaged).and_then(|summary| input.end(summary));
             }
             _ => return Err(damaged()),
         }
@@ -165,6 +191,18 @@ struct Input<R> {
 impl<R: Read> Input<R> {
     fn new(input: R) -> Self {
         Input { input: BufReader::with_capacity(INPUT_BYTES, input), offset: 0 }
+    }
+
+    /// Reads the settings behind the header. Returns a state that lacks only the keys, and the
+    /// checksum so far.
+    fn empty_state(&mut self, header: &Header, secret: Option<Secret>) -> Result<(ReadView, u32), BackupError> {
+        let mut state = ReadView::empty(secret, header.summary.clock_ms, header.summary.memory_limit_bytes);
+        state.is_extended = header.is_extended;
+        let mut crc = header.crc;
+        if header.has_settings {
+            state.settings = Some(Arc::new(self.settings(&mut crc)?));
+        }
+        Ok((state, crc))
     }
 
     /// Appends so many bytes to `to`.

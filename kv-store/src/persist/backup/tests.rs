@@ -198,3 +198,29 @@ fn the_format_is_unchanged() {
     }
     assert_eq!(bytes_of(&store(7)), std::fs::read(&path).unwrap());
 }
+
+#[test]
+fn a_backup_is_read_in_small_parts_with_whole_keys() {
+    let mut store = Store::new([7; 32]);
+    store.set_level(Store::LEVEL_MAX);
+    let members: Vec<[u8; 1000]> = (0..=255).map(|byte| [byte; 1000]).collect();
+    for number in 0..20_u8 {
+        let key = [number];
+        let set = crate::types::set::op::SetOp::Add { members: members.iter().map(|member| &member[..]).collect() };
+        store.apply(Index::new(1), 0, &set.on(&key).in_space(Space::new(u32::from(number % 2))).encode().unwrap());
+    }
+    let keys_of = |store: &Store| {
+        let of_space = |(space, _)| {
+            let view = store.space(space);
+            view.iter().map(|(key, stored)| (space, key.to_vec(), stored.size_bytes())).collect::<Vec<_>>()
+        };
+        store.spaces().flat_map(of_space).collect::<Vec<_>>()
+    };
+
+    let file = bytes_of(&store);
+    let mut parts = Vec::new();
+    reader::read_in_parts(&mut &file[..], |part| parts.push(keys_of(&part))).unwrap();
+    assert_eq!(parts.concat(), keys_of(&store));
+    assert!(parts.iter().all(|part| part.len() <= 5), "{parts:?}");
+    assert!(reader::read_in_parts(&mut &file[..file.len() - 1], drop).is_err());
+}

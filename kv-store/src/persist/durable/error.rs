@@ -191,7 +191,7 @@ impl DurableError {
 impl From<Outcome> for DurableError {
     fn from(outcome: Outcome) -> Self {
         match outcome {
-            Outcome::OutOfMemory => DurableError::OutOfMemory,
+            Outcome::OutOfMemory | Outcome::SpaceFull(_) => DurableError::OutOfMemory,
             Outcome::Failed { outcome, .. } if *outcome == Outcome::OutOfMemory => DurableError::OutOfMemory,
             refused => DurableError::Refused(refused),
         }

@@ -40,6 +40,10 @@ impl Applying<'_> {
         // The source is removed at the same time, so a rename to a key that is not longer always
         // fits.
         let freed = if remove_source { self.stored_bytes(from) } else { 0 };
+        let freed_there = if space == here { freed } else { 0 };
+        if !self.in_space(space, |entry| entry.space_has_memory_for(to, length, freed_there)) {
+            return Outcome::SpaceFull(space);
+        }
         if !self.in_space(space, |entry| entry.has_memory_for(to, length, freed)) {
             return Outcome::OutOfMemory;
         }

@@ -110,7 +110,7 @@ fn set_many<'k>(
 
 /// Fails if the drafts together grow the state beyond the memory limit.
 fn allow_drafts(entry: &Applying<'_>, drafts: &Drafts<'_>) -> Result<(), Outcome> {
-    if entry.limits.op_bytes.is_none() {
+    if entry.limits.are_absent() {
         return Ok(());
     }
     let before: u64 = drafts.iter().map(|(key, _)| entry.stored_bytes(key)).sum();

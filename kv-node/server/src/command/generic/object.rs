@@ -158,7 +158,7 @@ const NOT_THE_LEADER: &str =
     "ERR only the leader knows access frequencies, and this read-only script runs on a follower";
 
 fn frequency(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    if !client.node.eviction.counts_uses() {
+    if !client.node.eviction.counts_uses(client.database) {
         return look(request, |_| Frame::error(NO_FREQUENCY));
     }
 

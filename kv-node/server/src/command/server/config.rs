@@ -1,5 +1,5 @@
 //! `CONFIG`: the settings that Redis clients and tools read, and the few that can be changed. The
-//! memory limit, its formula and policy, notifications, the timeouts and protected mode are
+//! memory limits, their formula and policies, notifications, the timeouts and protected mode are
 //! part of the replicated state. The others belong to one node.
 
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use kv_node_util::units::parse_bytes;
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::limits::VALUE_BYTES_MAX;
 use kv_store::memory::{EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING, MemoryFormula};
-use kv_store::{Op, Outcome};
+use kv_store::unstable::memory::{SPACE_LIMITS_SETTING, SpaceLimits, SpaceLimitsError};
+use kv_store::{Op, Outcome, Space};
 use tokio::time::timeout;
 
 use crate::clients::connections::PROBE_AFTER;
@@ -123,10 +124,11 @@ static LIVE: [Live; 3] = [
 const MAX_MEMORY: &str = "maxmemory";
 const FORMULA: &str = "maxmemory-formula";
 const POLICY: &str = "maxmemory-policy";
+const DATABASE_LIMITS: &str = SPACE_LIMITS_SETTING;
 const OUTPUT_LIMIT: &str = "client-output-buffer-limit";
 const NOTIFICATIONS: &str = "notify-keyspace-events";
-const REPLICATED: [&str; 7] =
-    [MAX_MEMORY, FORMULA, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, IDLE_TIMEOUT, protection::SETTING];
+const REPLICATED: [&str; 8] =
+    [MAX_MEMORY, FORMULA, POLICY, DATABASE_LIMITS, NOTIFICATIONS, SCRIPT_TIMEOUT, IDLE_TIMEOUT, protection::SETTING];
 /// How long `CONFIG GET` waits for the newest setting that all nodes have together. Then it returns
 /// the one that this node knows.
 const NEWEST_WITHIN: Duration = Duration::from_secs(1);
@@ -141,6 +143,7 @@ enum NewSetting {
     MemoryLimit(Option<u64>),
     Formula(MemoryFormula),
     Policy(EvictionPolicy),
+    DatabaseLimits(SpaceLimits),
     ProtectedMode(bool),
     Notifications(String),
     /// With 0, the setting of this name has its default.
@@ -158,7 +161,7 @@ fn formula(node: &Node) -> MemoryFormula {
 
 /// Every write is durable on a majority before it is confirmed. In terms of Redis' settings this is
 /// an append-only file with a sync at every write, and no periodic snapshots.
-fn fixed(node: &Node) -> impl Iterator<Item = (&'static str, String)> {
+fn fixed(node: &Node, database: Space) -> impl Iterator<Item = (&'static str, String)> {
     [
         ("appendfsync", "always".into()),
         ("appendonly", "yes".into()),
@@ -169,8 +172,10 @@ fn fixed(node: &Node) -> impl Iterator<Item = (&'static str, String)> {
         ("dir", node.about.dir.display().to_string()),
         ("maxclients", node.options.clients_count_max.to_string()),
         (MAX_MEMORY, memory_limit(node).to_string()),
+        (DATABASE_LIMITS, node.eviction.database_limits().to_string()),
         (FORMULA, formula(node).name().into()),
-        (POLICY, node.eviction.policy().name().into()),
+        // Job queues ask for it, to warn if their jobs can be evicted.
+        (POLICY, node.eviction.policy_of(database).name().into()),
         ("port", node.client_port().to_string()),
         // Clients read this as the longest value. The parser accepts a little more, so that a value
         // that is just too long gets an error reply and the connection stays open.
@@ -199,14 +204,15 @@ const ENCODINGS: [(&str, &str); 7] = [
 fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
     if client.in_transaction_or_script || !REPLICATED.iter().any(|name| is_wanted(&patterns, name)) {
-        return Ok(Action::Reply(settings(&client.node, &patterns)));
+        return Ok(Action::Reply(settings(&client.node, client.database, &patterns)));
     }
+    let database = client.database;
     let node = Arc::clone(&client.node);
     Action::wait(async move {
         // A client may have changed it through another node. Without a leader, the last
         // known one is better than an error.
         let _ = timeout(NEWEST_WITHIN, node.backend.barrier()).await;
-        Ok(settings(&node, &patterns))
+        Ok(settings(&node, database, &patterns))
     })
 }
 
@@ -214,12 +220,14 @@ fn is_wanted(patterns: &[Vec<u8>], name: &str) -> bool {
     patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()))
 }
 
-fn settings(node: &Node, patterns: &[Vec<u8>]) -> Frame {
+fn settings(node: &Node, database: Space, patterns: &[Vec<u8>]) -> Frame {
     let live = LIVE.iter().map(|live| (live.name, (live.value)(node).load(Relaxed).to_string()));
     // A node that belongs to no cluster yet does not know it.
     let protected_mode = node.access.protected_mode().map(|is_on| (protection::SETTING, yes_or_no(is_on).to_owned()));
-    let all =
-        fixed(node).chain([(NOTIFICATIONS, Classes::of(&node.replication).text())]).chain(protected_mode).chain(live);
+    let all = fixed(node, database)
+        .chain([(NOTIFICATIONS, Classes::of(&node.replication).text())])
+        .chain(protected_mode)
+        .chain(live);
     let wanted = all.filter(|(name, _)| is_wanted(patterns, name));
     Frame::Map(wanted.map(|(name, value)| (Frame::text(name), Frame::text(value))).collect())
 }
@@ -249,7 +257,8 @@ fn is_secret_of_set(request: &[Bytes], at: usize) -> bool {
     }
 
     let is_number = parse_integer(item).is_some() || str::from_utf8(item).ok().and_then(parse_bytes).is_some();
-    let is_known_word = is_among(item, ["yes", "no"]) || EvictionPolicy::of_name(item).is_some();
+    let is_known_word =
+        is_among(item, ["yes", "no"]) || EvictionPolicy::of_name(item).is_some() || parse_limits(item).is_ok();
     !(is_setting(&request[at - 1]) && (is_number || is_known_word))
 }
 
@@ -264,6 +273,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     }
     let mut live = Vec::with_capacity(pairs.len());
     let mut message_limit = None;
+    let mut database_limits = None;
     let mut ops = Vec::new();
     let has_protected_mode = pairs.iter().any(|[name, _]| name.eq_ignore_ascii_case(protection::SETTING.as_bytes()));
     // The op cannot stand there, but naming the present policy or timeout is no error.
@@ -272,7 +282,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         if pairs[..position].iter().any(|[other, _]| other.eq_ignore_ascii_case(name)) {
             return Err(refused(name, "duplicate parameter"));
         }
-        match change(&client.node, name, value)? {
+        match change(client, name, value)? {
             NewSetting::None => {}
             NewSetting::Policy(policy) if allows_no_policy && policy == client.node.eviction.policy() => {}
             NewSetting::Timeout(IDLE_TIMEOUT, 0)
@@ -289,6 +299,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
                 let value = Some(policy.name().as_bytes()).filter(|_| policy != EvictionPolicy::NoEviction);
                 ops.insert(0, Op::SetSetting { name: EVICTION_SETTING, value, is_rule: false }.encode()?);
             }
+            NewSetting::DatabaseLimits(limits) => database_limits = Some(limits),
             NewSetting::ProtectedMode(is_on) => ops.push(protection::op(is_on).encode()?),
             NewSetting::Timeout(name, time) => {
                 let text = time.to_string();
@@ -300,12 +311,15 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
                 ops.push(Op::SetSetting { name: NOTICES_SETTING, value, is_rule: false }.encode()?);
             }
         }
-        if has_protected_mode && ops.len() > 1 {
+        if has_protected_mode && ops.len() + usize::from(database_limits.is_some()) > 1 {
             let other =
                 if pairs[0][0].eq_ignore_ascii_case(protection::SETTING.as_bytes()) { name } else { &pairs[0][0] };
             let other = quote(other, 128).to_lowercase();
             return Err(refused(name, &format!("{other} and protected-mode must be set in separate commands")));
         }
+    }
+    if let Some(limits) = database_limits {
+        add_database_limits(&mut ops, &limits)?;
     }
     if client.in_transaction_or_script && !ops.is_empty() {
         return Err(CommandError::other("ERR CONFIG SET of a replicated setting is not allowed inside a transaction"));
@@ -336,7 +350,56 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     }
 }
 
-fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandError> {
+/// The settings change one after the other, and no state between them may evict what neither the
+/// old nor the new ones do.
+fn add_database_limits(ops: &mut Vec<Vec<u8>>, limits: &SpaceLimits) -> Result<(), CommandError> {
+    let text = limits.to_string();
+    let value = Some(text.as_bytes()).filter(|text| !text.is_empty());
+    let op = Op::SetSetting { name: DATABASE_LIMITS.as_bytes(), value, is_rule: false }.encode()?;
+
+    let ends_eviction = Op::SetSetting { name: EVICTION_SETTING, value: None, is_rule: false }.encode()?;
+    ops.insert(usize::from(ops.first() == Some(&ends_eviction)), op);
+    Ok(())
+}
+
+fn parse_limits(value: &[u8]) -> Result<SpaceLimits, SpaceLimitsError> {
+    SpaceLimits::parse(&String::from_utf8_lossy(value), parse_bytes)
+}
+
+fn change_database_limits(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandError> {
+    let limits = parse_limits(value).map_err(|error| refused(name, &error.to_string()))?;
+    if let Some(limit) = limits.all().last().filter(|limit| limit.space.get() >= node.databases_count()) {
+        return Err(refused(name, &format!("this cluster has no database {}", limit.space)));
+    }
+    match node.replication.is_upgraded() {
+        true => Ok(NewSetting::DatabaseLimits(limits)),
+        false if limits.all().is_empty() => Ok(NewSetting::None),
+        false => Err(refused(name, "all nodes must be upgraded first")),
+    }
+}
+
+/// `CONFIG GET` shows the policy of the selected database. A program that writes it back, or that
+/// means to change its cache, must not let the cluster evict the keys of all other databases.
+fn change_policy(client: &Client, name: &[u8], policy: EvictionPolicy) -> Result<NewSetting, CommandError> {
+    match client.node.eviction.database_limits().policy_of(client.database) {
+        None => Ok(NewSetting::Policy(policy)),
+        Some(own) if own == policy => Ok(NewSetting::None),
+        Some(_) => Err(refused(
+            name,
+            &format!(
+                "database {} has a policy of its own. Change that with {DATABASE_LIMITS}, or select another database \
+                 to change the policy of the cluster",
+                client.database
+            ),
+        )),
+    }
+}
+
+fn change(client: &Client, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandError> {
+    let node = &*client.node;
+    if name.eq_ignore_ascii_case(DATABASE_LIMITS.as_bytes()) {
+        return change_database_limits(node, name, value);
+    }
     if name.eq_ignore_ascii_case(MAX_MEMORY.as_bytes()) {
         let bytes = std::str::from_utf8(value).ok().and_then(parse_bytes);
         let bytes = bytes.ok_or_else(|| refused(name, "argument must be a memory value"))?;
@@ -349,7 +412,7 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
     if name.eq_ignore_ascii_case(POLICY.as_bytes()) {
         let names: Vec<_> = EvictionPolicy::ALL.iter().map(|policy| policy.name()).collect();
         let invalid = || refused(name, &format!("argument(s) must be one of the following: {}", names.join(", ")));
-        return EvictionPolicy::of_name(value).map(NewSetting::Policy).ok_or_else(invalid);
+        return change_policy(client, name, EvictionPolicy::of_name(value).ok_or_else(invalid)?);
     }
     if name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) {
         let invalid = || refused(name, &format!("Invalid event class character. Use '{LETTERS}'."));
@@ -378,7 +441,9 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
     if let Some(live) = LIVE.iter().find(|live| live.name.as_bytes().eq_ignore_ascii_case(name)) {
         return number_within(name, value, live.least, i64::MAX).map(|number| NewSetting::Live(live, number));
     }
-    let Some((_, present)) = fixed(node).find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name)) else {
+    let Some((_, present)) =
+        fixed(node, client.database).find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name))
+    else {
         let name = quote(name, 128);
         let text = format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
         return Err(CommandError::other(text));

@@ -9,6 +9,7 @@ use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::journal::Mutation;
 use kv_store::limits::{TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX};
 use kv_store::transactions::{Compare, Relation, Target};
+use kv_store::unstable::memory::Margin;
 use kv_store::unstable::{Effect, OpExt, ReadViewExt, StoreExt, TRANSACTION_WEIGHT_MAX};
 use kv_store::{Index, Op, OpError, Outcome, ReadView, Space, Store};
 
@@ -36,6 +37,8 @@ pub(super) struct Draft {
     evicts_above_bytes: Option<u64>,
     /// The size that the state may have at the end of the job, and meanwhile.
     limits: Option<(u64, u64)>,
+    /// Present if databases have limits of their own.
+    margin: Option<Margin>,
     /// What the job may add to the state, and what it may hold beside it.
     bytes_max: usize,
     /// The last entry of the log in `before`. Later versions are of jobs that may not count.
@@ -92,6 +95,7 @@ impl Draft {
             before_bytes: state.data_bytes(),
             evicts_above_bytes: state.memory_ceiling_bytes().filter(|_| state.writes_evict()),
             limits: state.memory_ceiling_bytes().zip(state.entry_budget_bytes()).map(limits),
+            margin: Margin::of(&state),
             bytes_max,
             applied,
             state,
@@ -131,14 +135,15 @@ impl Draft {
         state
     }
 
-    /// Whether the state had a memory limit.
+    /// Whether the state or one of its databases had a memory limit.
     pub(super) fn is_limited(&self) -> bool {
-        self.limits.is_some()
+        self.limits.is_some() || self.margin.is_some()
     }
 
     /// Whether its entry makes room, so that its state is not that of the replicas.
     pub(super) fn will_evict(&self) -> bool {
         self.evicts_above_bytes.is_some_and(|ceiling| self.state.memory_bytes() > ceiling)
+            || self.margin.is_some_and(|margin| margin.overdraft_bytes(&self.state) > 0)
     }
 
     pub(super) fn index(&self) -> Index {
@@ -186,15 +191,21 @@ impl Draft {
         self.state.data_bytes().saturating_sub(self.before_bytes)
     }
 
+    /// How much larger it has made one database. The tip must have completed the draft.
+    pub(super) fn growth_bytes_in(&self, space: Space) -> u64 {
+        self.state.memory_bytes_in(space).saturating_sub(self.before().memory_bytes_in(space))
+    }
+
     /// The size above which the job may not leave a state that it has made larger.
     pub(super) fn ceiling_bytes(&self) -> Option<u64> {
         self.limits.map(|(ceiling_bytes, _)| ceiling_bytes)
     }
 
-    /// Sets whether single ops are refused at the ceiling from now on, or only at the budget.
+    /// Sets whether single ops are refused at the limits from now on, or only at the budget.
     pub(super) fn limit_each_op(&mut self, is_limited: bool) {
-        if let Some((ceiling_bytes, budget_bytes)) = self.limits {
-            self.state.set_trial_limit(if is_limited { ceiling_bytes } else { budget_bytes });
+        if self.is_limited() {
+            let bytes = self.limits.map(|(ceiling, budget)| if is_limited { ceiling } else { budget });
+            self.state.set_trial_limit(bytes, is_limited);
         }
     }
 

@@ -24,6 +24,7 @@
 
 use kv_store::Store;
 use kv_store::transactions::Failure;
+use kv_store::unstable::memory::Margin;
 
 /// How much later than the tip the time of an entry is taken to be at most, with and without a lock
 /// on the end of the log.
@@ -62,22 +63,30 @@ pub(super) enum Form {
 pub(super) enum Memory {
     /// There is no limit, or the job is exempt from it.
     Unlimited,
-    /// Writes above the limit are refused.
+    /// Writes above the limit are refused, or those above the limit of some database may be.
     Limited,
     /// Writes above the ceiling evict keys, and the state is not above it.
     Cache,
-    /// Writes evict keys, and the state is above the ceiling already.
+    /// Writes evict keys, and the state is above the ceiling or the databases' margin already.
     FullCache,
 }
 
 impl Memory {
     pub(super) fn of(state: &Store, is_exempt: bool) -> Memory {
-        match state.memory_ceiling_bytes() {
-            None => Memory::Unlimited,
-            Some(_) if is_exempt => Memory::Unlimited,
-            Some(_) if !state.writes_evict() => Memory::Limited,
-            Some(ceiling_bytes) if state.memory_bytes() <= ceiling_bytes => Memory::Cache,
-            Some(_) => Memory::FullCache,
+        let ceiling_bytes = state.memory_ceiling_bytes();
+        let margin = Margin::of(state);
+        if is_exempt || ceiling_bytes.is_none() && margin.is_none() {
+            return Memory::Unlimited;
+        }
+
+        let evicts = state.writes_evict();
+        let is_above_ceiling = evicts && ceiling_bytes.is_some_and(|bytes| state.memory_bytes() > bytes);
+        if is_above_ceiling || margin.is_some_and(Margin::was_exceeded) {
+            Memory::FullCache
+        } else if evicts && margin.is_none() {
+            Memory::Cache
+        } else {
+            Memory::Limited
         }
     }
 }

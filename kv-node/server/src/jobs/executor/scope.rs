@@ -87,7 +87,7 @@ impl OnDraft<'_> {
         };
 
         match outcome {
-            limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
+            limit @ (Outcome::OutOfMemory | Outcome::SpaceFull(_) | Outcome::TooLarge | Outcome::Invalid) => {
                 Err(Limit(errors::reply_to_write(limit)))
             }
             outcome => Ok(outcome),

@@ -14,7 +14,9 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use kv_node_resp::Frame;
 use kv_repl::COMMAND_BYTES_MAX;
+use kv_store::memory::EvictionPolicy;
 use kv_store::transactions::{Compare, Failure};
+use kv_store::unstable::memory::{Allowance, Margin};
 use kv_store::unstable::{ReadViewExt, StoreExt};
 use kv_store::{Index, Op, OpError, Outcome, ReadView, Space, Store};
 
@@ -224,18 +226,22 @@ impl Tip {
         self.note_writes(draft);
         let memory = Memory::of(&self.state, draft.is_exempt());
         let case = Case { guard, depends_on_time: draft.depends_on_time(), memory };
-        let before = Usage::of(&self.state);
-        let ceiling_bytes = self.state.memory_ceiling_bytes().unwrap_or(u64::MAX);
-        let evicts = self.state.writes_evict();
+        let most_bytes = self.state.memory_ceiling_bytes().map(|bytes| bytes.max(self.state.memory_bytes()));
+        let allowance = Allowance::new(&self.state, most_bytes);
+        let margin = Margin::of(&self.state);
+        let evicted_count = self.state.evicted_count();
 
         let (form, commands) = self.add_in_first_form(draft, case)?;
-        let after = if form == Form::Parts { self.usage_after_parts(draft, before) } else { Usage::of(&self.state) };
-        let has_grown = after.growing_bytes > before.growing_bytes;
-        let is_full = case.checks_memory() && has_grown && after.memory_bytes > ceiling_bytes.max(before.memory_bytes);
+        let growth_bytes = |space| if form == Form::Parts { self.growth_by_parts(draft, space) } else { 0 };
+        let full_cache = || margin?.debtors(&self.state).first().copied().map(Outcome::SpaceFull);
+        let refusal = match case.checks_memory() {
+            true => allowance.refusal_after(&self.state, growth_bytes).or_else(full_cache),
+            false => None,
+        };
         // The keys that an entry evicts depend on its index.
-        let has_evicted = evicts && after.evicted_count > before.evicted_count;
-        self.is_spoiled |= form == Form::Parts || is_full || has_evicted;
-        if is_full { Err(reply_to_write(Outcome::OutOfMemory)) } else { Ok(commands) }
+        let has_evicted = self.state.evicted_count() > evicted_count;
+        self.is_spoiled |= form == Form::Parts || refusal.is_some() || has_evicted;
+        refusal.map_or(Ok(commands), |refusal| Err(reply_to_write(refusal)))
     }
 
     /// Tries the forms of the plan. After an error the state is as before.
@@ -269,16 +275,21 @@ impl Tip {
         Err(last_refusal.expect("every plan tries the final values"))
     }
 
-    /// An estimate of what the replicas use after the parts of a job.
-    fn usage_after_parts(&self, draft: &Draft, before: Usage) -> Usage {
-        let makes_room = self.state.writes_evict() && !self.state.eviction_policy().is_volatile();
-        let more_reserved_bytes = draft.state().reserved_bytes().saturating_sub(self.state.reserved_bytes());
-        let growth_bytes = if makes_room { 0 } else { draft.growth_bytes() + more_reserved_bytes };
-        Usage {
-            memory_bytes: before.memory_bytes + growth_bytes,
-            growing_bytes: before.growing_bytes + growth_bytes,
-            ..before
+    /// An estimate of what the parts of a job add to a database of the replicas, or to their state.
+    fn growth_by_parts(&self, draft: &Draft, space: Option<Space>) -> u64 {
+        if let Some(space) = space {
+            return draft.growth_bytes_in(space);
         }
+        let after = draft.state();
+        let growth_bytes = draft.growth_bytes() + after.reserved_bytes().saturating_sub(self.state.reserved_bytes());
+
+        let evicts_all = |space: &Space| {
+            let policy = after.eviction_policy_of(*space);
+            *space != Space::SYSTEM && policy != EvictionPolicy::NoEviction && !policy.is_volatile()
+        };
+        let caches = after.spaces().map(|(space, _)| space).filter(evicts_all);
+        let evictable_bytes = caches.map(|space| after.memory_bytes_in(space)).sum();
+        growth_bytes.saturating_sub(evictable_bytes)
     }
 
     /// The command of [`Form::AsRun`], if there is one that is certain to have the draft's result.
@@ -318,24 +329,6 @@ impl Tip {
         match refusal(self.state.apply(self.index, 0, &command)) {
             None => Ok(Commands::one(command)),
             Some(refusal) => Err(refusal),
-        }
-    }
-}
-
-/// What a state uses, and how many keys it has evicted so far.
-#[derive(Clone, Copy)]
-struct Usage {
-    memory_bytes: u64,
-    growing_bytes: u64,
-    evicted_count: u64,
-}
-
-impl Usage {
-    fn of(state: &Store) -> Usage {
-        Usage {
-            memory_bytes: state.memory_bytes(),
-            growing_bytes: state.growing_bytes(),
-            evicted_count: state.evicted_count(),
         }
     }
 }

@@ -3,8 +3,8 @@
 //! A command that a limit refuses discards the unit. The exception is a script that has written
 //! nothing yet: it gets the error, and may catch it.
 //!
-//! The memory limit is checked once, at the end: the unit is discarded if the state has grown and
-//! is above the limit. Meanwhile each op must keep the
+//! The memory limits are checked once, at the end: the unit is discarded if the state or a database
+//! has grown and is above its limit. Meanwhile each op must keep the
 //! [budget](kv_store::Store::entry_budget_bytes), whatever the flags are. These change the rest, as
 //! in Redis:
 //!
@@ -20,8 +20,7 @@
 
 use kv_node_lua::Options;
 use kv_node_resp::Frame;
-use kv_store::Outcome;
-use kv_store::unstable::ReadViewExt;
+use kv_store::unstable::memory::Allowance;
 
 use super::draft::Draft;
 use crate::command::spec::{Flags, Request};
@@ -31,9 +30,7 @@ use crate::replication::errors::reply_to_write;
 pub(super) struct Unit {
     pub(super) draft: Draft,
     is_transaction: bool,
-    /// At the end, the state must be within the limit or must not have grown: one of these
-    /// suffices.
-    sizes_max: Sizes,
+    allowance: Allowance,
     script: Script,
     /// Whether the last command was an op, and not one whose writes only a job can compute.
     pub(super) was_op: bool,
@@ -46,33 +43,21 @@ enum Script {
     Counted,
     /// The script's first write decides.
     Undecided,
-    /// The limit has not applied since the state had this size.
-    Exempt(Sizes),
-}
-
-#[derive(Clone, Copy)]
-struct Sizes {
-    memory_bytes: u64,
-    growing_bytes: u64,
-}
-
-impl Sizes {
-    fn of(draft: &Draft) -> Sizes {
-        Sizes { memory_bytes: draft.state().memory_bytes(), growing_bytes: draft.state().growing_bytes() }
-    }
+    /// The allowance is suspended until the script ends.
+    Exempt,
 }
 
 impl Unit {
     pub(super) fn begin(mut draft: Draft, is_transaction: bool) -> Self {
         draft.limit_each_op(!is_transaction);
-        let sizes_max = Sizes { memory_bytes: draft.ceiling_bytes().unwrap_or(u64::MAX), ..Sizes::of(&draft) };
-        Unit { draft, is_transaction, sizes_max, script: Script::Counted, was_op: false }
+        let allowance = Allowance::new(draft.state(), draft.ceiling_bytes());
+        Unit { draft, is_transaction, allowance, script: Script::Counted, was_op: false }
     }
 
     pub(super) fn begin_script(&mut self, options: Options) {
         if options.are_given {
             self.decide(options.allow_oom);
-        } else if self.draft.ceiling_bytes().is_some() {
+        } else if self.draft.is_limited() {
             self.script = Script::Undecided;
         }
     }
@@ -90,12 +75,13 @@ impl Unit {
     /// pop that parks a copy still makes the state larger.
     pub(super) fn command_has_run(&mut self, request: Request<'_>) {
         // An op that fits is not exempt: if it is slow, other writes may take its room meanwhile.
-        let works_at_limit = !request.has_flag(Flags::DENYOOM) || self.was_op && !self.fits();
+        let is_above_limit = || self.allowance.refusal(self.draft.state()).is_some();
+        let works_at_limit = !request.has_flag(Flags::DENYOOM) || self.was_op && is_above_limit();
         // Only the tip can tell whether a full cache has enough to evict.
         let is_exempt = !self.is_transaction && works_at_limit && !self.draft.will_evict();
         if is_exempt && self.draft.is_limited() {
             self.draft.exempt();
-            self.sizes_max.memory_bytes = u64::MAX;
+            self.allowance = Allowance::default();
         }
     }
 
@@ -103,19 +89,16 @@ impl Unit {
         self.draft.limit_each_op(false);
         if is_exempt {
             self.draft.exempt();
-            self.script = Script::Exempt(Sizes::of(&self.draft));
+            self.allowance.suspend(self.draft.state());
+            self.script = Script::Exempt;
         } else {
             self.script = Script::Counted;
         }
     }
 
     pub(super) fn end_script(&mut self) {
-        if let Script::Exempt(before) = std::mem::replace(&mut self.script, Script::Counted) {
-            let after = Sizes::of(&self.draft);
-            let most = &mut self.sizes_max;
-            most.memory_bytes =
-                most.memory_bytes.saturating_add(after.memory_bytes.saturating_sub(before.memory_bytes));
-            most.growing_bytes += after.growing_bytes.saturating_sub(before.growing_bytes);
+        if let Script::Exempt = std::mem::replace(&mut self.script, Script::Counted) {
+            self.allowance.resume(self.draft.state());
         }
     }
 
@@ -125,13 +108,11 @@ impl Unit {
         if self.is_transaction || self.draft.has_written() { Err(error) } else { Ok(error) }
     }
 
-    /// Returns the draft, or an error if the unit does not fit into the memory limit.
+    /// Returns the draft, or an error if the unit does not fit into a memory limit.
     pub(super) fn end(self) -> Result<Draft, Frame> {
-        if self.fits() { Ok(self.draft) } else { Err(reply_to_write(Outcome::OutOfMemory)) }
-    }
-
-    fn fits(&self) -> bool {
-        let sizes = Sizes::of(&self.draft);
-        sizes.memory_bytes <= self.sizes_max.memory_bytes || sizes.growing_bytes <= self.sizes_max.growing_bytes
+        match self.allowance.refusal(self.draft.state()) {
+            None => Ok(self.draft),
+            Some(refusal) => Err(reply_to_write(refusal)),
+        }
     }
 }

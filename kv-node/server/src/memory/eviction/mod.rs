@@ -1,5 +1,5 @@
-//! Eviction: the leader chooses keys while the data exceed the memory limit, and logs their
-//! removal.
+//! Eviction: the leader [chooses](choice) keys while the data or a database exceed their memory
+//! limit, and logs their removal.
 //!
 //! Writes wait for that while it is far behind. Those that go on anyway evict random keys by
 //! themselves, in [apply](Store::writes_evict).
@@ -10,26 +10,36 @@
 //! ```text
 //! call := 16  hash:u64...
 //! ```
+//!
+//! | instead | why not |
+//! |---|---|
+//! | access times in the replicated state | every read would be a write |
+//! | eviction only in apply | it sees no reads, and fixes the algorithm for ever |
+//! | only delaying writes | no node knows how much the writes in flight will add |
+//! | refusing at the limit, and retrying | a later write of the pipeline could overtake |
 
+mod choice;
 mod usage;
+mod uses;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kv_node_util::blocking::block;
 use kv_repl::Role;
-use kv_store::memory::{EvictionPolicy, KEY_OVERHEAD_BYTES};
-use kv_store::unstable::ReadViewExt;
-use kv_store::{Op, Outcome, Space, Store, Version};
-use parking_lot::{Mutex, RwLock};
+use kv_store::memory::EvictionPolicy;
+use kv_store::unstable::memory::{Margin, SpaceLimits};
+use kv_store::unstable::{ReadViewExt, StoreExt};
+use kv_store::{Outcome, Space, Store};
+use parking_lot::RwLock;
 use tokio::time::{sleep, timeout};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::choice::Round;
 use self::usage::{Measure, Usage, logarithmic};
+pub(crate) use self::uses::Uses;
+use self::uses::{Databases, hash_of};
 use crate::node::calls;
 use crate::replication::Replication;
 use crate::users::Access;
@@ -41,86 +51,93 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a write waits for eviction at most, and how often it looks.
 const WAIT_TIME_MAX: Duration = Duration::from_millis(250);
 const WAIT_INTERVAL: Duration = Duration::from_millis(2);
-/// Most uses that wait. Further ones are not noted.
-const WAITING_COUNT_MAX: usize = 1 << 17;
-/// So many keys are drawn for each one that is evicted, and at least so many in all.
-const SAMPLES_PER_KEY: usize = 8;
-const SAMPLES_MIN: usize = 32;
-/// Limits of one round, which other writes wait for.
-const KEYS_COUNT_MAX: usize = 4096;
-const KEYS_BYTES_MAX: usize = 1 << 20;
 /// A round with more samples leaves the runtime's thread to other tasks.
 const SAMPLES_IN_PLACE_MAX: usize = 1024;
-
-/// The uses of keys that are not in the leader's table yet.
-#[derive(Default)]
-pub(crate) struct Uses {
-    are_wanted: AtomicBool,
-    /// Whether there is a memory limit, and a policy that evicts.
-    is_cache: AtomicBool,
-    waiting: Mutex<Vec<u64>>,
-}
-
-impl Uses {
-    /// True if eviction needs access statistics.
-    pub(crate) fn are_wanted(&self) -> bool {
-        self.are_wanted.load(Relaxed)
-    }
-
-    pub(crate) fn note(&self, space: Space, keys: &[impl AsRef<[u8]>]) {
-        self.add(keys.iter().map(|key| hash_of(space, key.as_ref())));
-    }
-
-    /// Adds the uses that another node has sent.
-    pub(crate) fn add_remote(&self, hashes: &[u8]) {
-        self.add(hashes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
-    }
-
-    fn add(&self, hashes: impl Iterator<Item = u64>) {
-        let mut waiting = self.waiting.lock();
-        let room = WAITING_COUNT_MAX - waiting.len();
-        waiting.extend(hashes.take(room));
-    }
-}
-
-fn hash_of(space: Space, key: &[u8]) -> u64 {
-    xxh3_64_with_seed(key, space.get().into())
-}
-
-fn measure_of(policy: EvictionPolicy) -> Option<Measure> {
-    match policy {
-        EvictionPolicy::AllKeysLru | EvictionPolicy::VolatileLru => Some(Measure::Recency),
-        EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => Some(Measure::Frequency),
-        _ => None,
-    }
-}
 
 pub(crate) struct Eviction {
     replication: Arc<Replication>,
     access: Arc<Access>,
     pub(crate) uses: Uses,
-    /// Only the leader has the table, under an LRU or LFU policy.
-    usage: RwLock<Option<Usage>>,
+    /// See [`Needs::is_cache`].
+    is_cache: AtomicBool,
+    /// Only the leader has tables: one for LRU and one for LFU, if these are in use.
+    usages: RwLock<Vec<Usage>>,
+}
+
+/// What the limits and policies of a state ask for.
+#[derive(Default)]
+struct Needs {
+    /// Whether some database is under a limit, and has a policy that evicts.
+    is_cache: bool,
+    /// Whether such a database or the whole state is above its limit.
+    is_exceeded: bool,
+    measures: Vec<Measure>,
+    /// The databases whose uses count, and about how many keys they have.
+    measured: Databases,
+    keys_count: u64,
+}
+
+impl Needs {
+    fn of(store: &Store) -> Needs {
+        let mut needs = Needs::default();
+        let has_limit = store.memory_limit_bytes().is_some();
+        let measures_others = needs.add(store.eviction_policy(), has_limit);
+        if measures_others {
+            needs.measured = Databases::ALL;
+            needs.keys_count = store.total_len_and_bytes().0;
+        }
+
+        for limit in SpaceLimits::of(store).all() {
+            let policy = store.eviction_policy_of(limit.space);
+            let is_measured = needs.add(policy, has_limit || limit.bytes.is_some());
+            needs.measured.set(limit.space, is_measured);
+            if is_measured && !measures_others {
+                needs.keys_count += store.space(limit.space).len();
+            }
+            needs.is_exceeded |= policy != EvictionPolicy::NoEviction && store.excess_bytes_in(limit.space) > 0;
+        }
+        needs.is_exceeded |= needs.is_cache && store.excess_bytes() > 0;
+        needs
+    }
+
+    /// Adds databases with this policy. Returns whether their uses count.
+    fn add(&mut self, policy: EvictionPolicy, has_limit: bool) -> bool {
+        self.is_cache |= has_limit && policy != EvictionPolicy::NoEviction;
+        // `OBJECT FREQ` needs the counts also without a limit.
+        let measure = Measure::of(policy).filter(|measure| has_limit || *measure == Measure::Frequency);
+        self.measures.extend(measure.filter(|measure| !self.measures.contains(measure)));
+        measure.is_some()
+    }
 }
 
 impl Eviction {
     pub(crate) fn new(replication: Arc<Replication>, access: Arc<Access>) -> Eviction {
-        Eviction { replication, access, uses: Uses::default(), usage: RwLock::default() }
+        Eviction { replication, access, uses: Uses::default(), is_cache: false.into(), usages: RwLock::default() }
     }
 
-    /// The policy, as this node knows it.
+    /// The cluster's policy, as this node knows it.
     pub(crate) fn policy(&self) -> EvictionPolicy {
         self.replication.with_store(Store::eviction_policy).unwrap_or_default()
     }
 
-    pub(crate) fn counts_uses(&self) -> bool {
-        measure_of(self.policy()) == Some(Measure::Frequency)
+    /// The policy in force for a database.
+    pub(crate) fn policy_of(&self, database: Space) -> EvictionPolicy {
+        self.replication.with_store(|store| store.eviction_policy_of(database)).unwrap_or_default()
+    }
+
+    /// The limits and policies that databases have of their own.
+    pub(crate) fn database_limits(&self) -> SpaceLimits {
+        self.replication.with_store(|store| SpaceLimits::of(store).clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn counts_uses(&self, database: Space) -> bool {
+        Measure::of(self.policy_of(database)) == Some(Measure::Frequency)
     }
 
     /// How often a key was used, on the scale of Redis. Only the leader knows it.
     pub(crate) fn frequency(&self, space: Space, key: &[u8]) -> u8 {
-        let usage = self.usage.read();
-        let counts = usage.as_ref().filter(|usage| usage.measure == Measure::Frequency);
+        let usages = self.usages.read();
+        let counts = usages.iter().find(|usage| usage.measure == Measure::Frequency);
         logarithmic(counts.map_or(0, |usage| usage.of(hash_of(space, key))))
     }
 
@@ -128,19 +145,26 @@ impl Eviction {
         self.replication.with_store(Store::evicted_count).unwrap_or(0)
     }
 
-    /// Whether the data have taken more than half of the room between limit and ceiling.
-    pub(crate) fn is_behind(&self) -> bool {
-        let is_behind = |store: &Store| {
+    /// Whether more than half of a margin is taken that a write to this database would use. So the
+    /// flood of one cache delays no other database while the cluster has room.
+    pub(crate) fn is_behind(&self, database: Space) -> bool {
+        let is_cluster_behind = |store: &Store| {
             let halfway = store.memory_limit_bytes()?.midpoint(store.memory_ceiling_bytes()?);
             Some(store.memory_bytes() > halfway && store.writes_evict())
         };
-        self.uses.is_cache.load(Relaxed) && self.replication.with_store(is_behind).flatten() == Some(true)
+        let is_behind = |store: &Store| {
+            let is_full_cache =
+                store.excess_bytes_in(database) > 0 && store.eviction_policy_of(database) != EvictionPolicy::NoEviction;
+            is_full_cache && Margin::of(store).is_some_and(Margin::was_half_used)
+                || is_cluster_behind(store) == Some(true)
+        };
+        self.is_cache.load(Relaxed) && self.replication.with_store(is_behind) == Some(true)
     }
 
     /// Gives the leader time to choose the keys that make room for a write.
-    pub(crate) async fn catch_up(&self) {
+    pub(crate) async fn catch_up(&self, database: Space) {
         let caught_up = async {
-            while self.is_behind() {
+            while self.is_behind(database) {
                 sleep(WAIT_INTERVAL).await;
             }
         };
@@ -150,41 +174,41 @@ impl Eviction {
     /// Sends the uses of keys to the leader, or evicts as the leader, for ever.
     pub(crate) async fn run(self: Arc<Eviction>) {
         loop {
-            let look = |store: &Store| {
-                let policy = store.eviction_policy();
-                let is_cache = store.memory_limit_bytes().is_some() && policy != EvictionPolicy::NoEviction;
-                self.uses.is_cache.store(is_cache, Relaxed);
-                // `OBJECT FREQ` needs the counts also without a limit.
-                let is_needed = is_cache || measure_of(policy) == Some(Measure::Frequency);
-                is_needed.then(|| (policy, store.total_len_and_bytes().0, is_cache && store.excess_bytes() > 0))
-            };
-            let found = self.replication.with_store(look).flatten();
-            let measure = found.and_then(|(policy, ..)| measure_of(policy));
-            self.uses.are_wanted.store(measure.is_some(), Relaxed);
-            let uses = std::mem::take(&mut *self.uses.waiting.lock());
-            let Some((_, keys_count, is_exceeded)) = found.filter(|_| self.replication.backend.role() == Role::Leader)
-            else {
-                *self.usage.write() = None;
+            let needs = self.replication.with_store(Needs::of).unwrap_or_default();
+            self.is_cache.store(needs.is_cache, Relaxed);
+            self.uses.want(needs.measured);
+            let uses = self.uses.take();
+            let measures = !needs.measures.is_empty();
+
+            if !(needs.is_cache || measures) || self.replication.backend.role() != Role::Leader {
+                self.usages.write().clear();
                 self.send_uses(uses).await;
-                sleep(if measure.is_some() { BUSY_INTERVAL } else { IDLE_INTERVAL }).await;
+                sleep(if measures { BUSY_INTERVAL } else { IDLE_INTERVAL }).await;
                 continue;
-            };
-            self.add_uses(measure, keys_count, uses);
-            if !is_exceeded || !self.evict().await {
+            }
+            self.add_uses(&needs, &uses);
+            if !needs.is_exceeded || !self.evict().await {
                 sleep(BUSY_INTERVAL).await;
             }
         }
     }
 
-    fn add_uses(&self, measure: Option<Measure>, keys_count: u64, uses: Vec<u64>) {
-        let mut usage = self.usage.write();
-        *usage = usage.take().filter(|usage| Some(usage.measure) == measure).or_else(|| measure.map(Usage::new));
-        let Some(usage) = &mut *usage else { return };
+    fn add_uses(&self, needs: &Needs, uses: &[u64]) {
+        let mut usages = self.usages.write();
+        usages.retain(|usage| needs.measures.contains(&usage.measure));
+        for measure in &needs.measures {
+            if usages.iter().all(|usage| usage.measure != *measure) {
+                usages.push(Usage::new(*measure));
+            }
+        }
 
-        block_if(usage.is_slow(keys_count, uses.len()), || {
-            usage.make_room(keys_count);
-            uses.into_iter().for_each(|hash| usage.add(hash));
-        });
+        // A hash does not tell its database, so each table gets all.
+        for usage in &mut *usages {
+            block_if(usage.is_slow(needs.keys_count, uses.len()), || {
+                usage.make_room(needs.keys_count);
+                uses.iter().for_each(|hash| usage.add(*hash));
+            });
+        }
     }
 
     async fn send_uses(&self, uses: Vec<u64>) {
@@ -197,10 +221,15 @@ impl Eviction {
     /// One round. Returns whether it has evicted a key.
     async fn evict(&self) -> bool {
         let Some((store, _)) = self.replication.backend.fork() else { return false };
-        let count = victims_count(&store);
-        let ops = block_if(count * SAMPLES_PER_KEY > SAMPLES_IN_PLACE_MAX, move || {
-            eviction_ops(&store, self.usage.read().as_ref(), count)
-        });
+        // Until a restored cluster has risen to their level, the cluster's policy would take the
+        // keys of databases that must keep them.
+        if SpaceLimits::are_waiting(&store) {
+            return false;
+        }
+
+        let round = Round::of(&store);
+        let ops =
+            block_if(round.samples_count() > SAMPLES_IN_PLACE_MAX, move || round.ops(&store, &self.usages.read()));
         let outcomes = self.replication.submit(ops, self.access.reload_rules().version).await;
         outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::Count(1..))))
     }
@@ -208,68 +237,4 @@ impl Eviction {
 
 fn block_if<T>(is_slow: bool, work: impl FnOnce() -> T) -> T {
     if is_slow { block(work) } else { work() }
-}
-
-/// How many keys of average size make up the excess, and a quarter more for the writes that are
-/// under way. Apply stops at the limit.
-fn victims_count(store: &Store) -> usize {
-    let (keys_count, bytes) = store.total_len_and_bytes();
-    let needed = store.excess_bytes().div_ceil(bytes / keys_count.max(1) + KEY_OVERHEAD_BYTES);
-    (needed + needed / 4).min(KEYS_COUNT_MAX as u64) as usize
-}
-
-/// The ops that evict the `count` least valuable keys of a sample.
-fn eviction_ops(store: &Store, usage: Option<&Usage>, count: usize) -> Vec<Bytes> {
-    let is_by_expiry = store.eviction_policy() == EvictionPolicy::VolatileTtl;
-    let is_ranked = usage.is_some() || is_by_expiry;
-    let samples_count = (count * if is_ranked { SAMPLES_PER_KEY } else { 1 }).max(SAMPLES_MIN);
-    let candidates = store.eviction_sample(samples_count, fastrand::u64(..));
-    let ranked = candidates.map(|(space, key, stored)| {
-        let worth = match usage {
-            Some(usage) => usage.of(hash_of(space, key)).into(),
-            None if is_by_expiry => stored.deadline_ms.unwrap_or(u64::MAX),
-            None => fastrand::u64(..),
-        };
-        // A new leader knows no uses yet. Then the oldest writes go first.
-        (worth, stored.version, space, key)
-    });
-    let mut ranked: Vec<_> = ranked.collect();
-    ranked.sort_unstable();
-    ranked.dedup();
-    // Of few keys, all are drawn. Most of them must stay, or the ranking is lost.
-    ranked.truncate(count.min(if is_ranked { ranked.len().div_ceil(4) } else { usize::MAX }));
-    let mut by_space = BTreeMap::<Space, Vec<(&[u8], Version)>>::new();
-    let mut bytes = 0;
-    for (_, version, space, key) in ranked {
-        by_space.entry(space).or_default().push((key, version));
-        bytes += key.len();
-        if bytes >= KEYS_BYTES_MAX {
-            break;
-        }
-    }
-    let encode = |(space, keys)| Op::Evict { keys }.in_space(space).encode().expect("it is within all limits").into();
-    by_space.into_iter().map(encode).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use kv_store::memory::EVICTION_SETTING;
-    use kv_store::{Index, Transaction};
-
-    use super::*;
-
-    #[test]
-    fn the_leader_chooses_no_lock() {
-        let mut store = Store::new([7; 32]);
-        store.set_level(Store::LEVEL_MAX);
-        let keys = Transaction::new().put(b"__kv/mutex/1/m/01-1", b"").put(b"cached", b"").to_op();
-        let policy = Op::SetSetting { name: EVICTION_SETTING, value: Some(b"allkeys-random"), is_rule: false };
-        for (index, op) in (1..).zip([keys, policy, Op::SetMemoryLimit { bytes: Some(1) }]) {
-            store.apply(Index::new(index), 0, &op.encode().unwrap());
-        }
-        for op in eviction_ops(&store, None, 100) {
-            store.apply(Index::new(4), 0, &op);
-        }
-        assert!(store.iter().map(|(key, _)| key).eq([b"__kv/mutex/1/m/01-1"]));
-    }
 }

@@ -3,6 +3,8 @@
 //! Each key has two slots, which it may share with other keys. The lesser of their numbers is
 //! never below the key's own (a count-min sketch: Cormode and Muthukrishnan, 2005).
 
+use kv_store::memory::EvictionPolicy;
+
 /// With fewer slots for each key, too many rarely used keys look like popular ones.
 const SLOTS_PER_KEY: u64 = 4;
 const SLOTS_MIN: u64 = 1 << 12;
@@ -18,6 +20,17 @@ pub(super) enum Measure {
     Recency,
     /// The number of its uses.
     Frequency,
+}
+
+impl Measure {
+    /// What a policy ranks keys by, if that is their uses.
+    pub(super) fn of(policy: EvictionPolicy) -> Option<Measure> {
+        match policy {
+            EvictionPolicy::AllKeysLru | EvictionPolicy::VolatileLru => Some(Measure::Recency),
+            EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => Some(Measure::Frequency),
+            _ => None,
+        }
+    }
 }
 
 pub(super) struct Usage {

@@ -25,6 +25,7 @@ use kv_repl::unstable::ReplicaExt;
 use kv_repl::{NodeId, Replica};
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, MemoryFormula};
+use kv_store::unstable::memory::{SPACE_LIMITS_SETTING, SpaceLimits};
 use kv_store::unstable::{LEVEL_FLOOR, packed_level};
 use kv_store::{Op, Space, Store};
 use serde::{Deserialize, Serialize};
@@ -63,6 +64,9 @@ pub struct FirstSettings {
     #[serde(default)]
     pub automatic_limit_bytes: Option<u64>,
     pub policy: Option<String>,
+    /// The text of the limits and policies of databases.
+    #[serde(default)]
+    pub database_limits: Option<String>,
     pub classes: Option<String>,
     /// `None` without an archive.
     pub empty_start: Option<Policy>,
@@ -124,7 +128,7 @@ pub async fn complete(node: &Node, replica: &Replica<Store>, own: &FirstSettings
     let is_founder = replica.has_bootstrapped() || replica.is_founder() && replica.local(|store, _| is_unused(store));
     if is_first_start && (is_restored || is_founder) {
         node.replication.bootstrap.is_unfinished.store(!has(BOOTSTRAPPED), Release);
-        await_founders(node, replica).await;
+        await_founders(node, replica, own).await;
         while !has(BOOTSTRAPPED) && !store_settings(node, replica, own, is_restored).await {
             sleep(LOOK_INTERVAL).await;
         }
@@ -173,14 +177,19 @@ pub(super) async fn await_leader(node: &Node) {
 
 /// Waits until all founders are connected, and the cluster has the highest level that they support.
 /// With `--hold-upgrade`, that is the floor.
-async fn await_founders(node: &Node, replica: &Replica<Store>) {
+async fn await_founders(node: &Node, replica: &Replica<Store>, own: &FirstSettings) {
     while is_open(replica) && is_anyone_away(replica) {
         sleep(LOOK_INTERVAL).await;
     }
     await_leader(node).await;
 
-    // The previous release could not read such restored hashes, so there is no level to hold.
-    while is_open(replica) && replica.local(|store, _| packed_level(store) > store.level()) {
+    // The previous release could not read such restored hashes, and would ignore the policies of
+    // databases. So there is no level to hold.
+    let needs_rise = |store: &Store| {
+        let wants_limits = own.database_limits.is_some() && store.level() < Store::LEVEL_MAX;
+        packed_level(store) > store.level() || SpaceLimits::are_waiting(store) || wants_limits
+    };
+    while is_open(replica) && replica.local(|store, _| needs_rise(store)) {
         let is_follower = matches!(replica.members().raise_level().await, Err(LevelError::NotLeader { .. }));
         if !is_follower || !is_leader_bootstrapping(node, replica).await {
             break;
@@ -228,6 +237,8 @@ async fn store_settings(node: &Node, replica: &Replica<Store>, own: &FirstSettin
     }
 
     let mut ops = Vec::new();
+    let database_limits = founders.iter().find_map(|one| one.database_limits.as_ref());
+    ops.extend(database_limits.map(|limits| setting(SPACE_LIMITS_SETTING.as_bytes(), limits)));
     ops.extend(founders.iter().find_map(|one| Some(setting(EVICTION_SETTING, one.policy.as_ref()?))));
     ops.extend(founders.iter().find_map(|one| Some(setting(NOTICES_SETTING, one.classes.as_ref()?))));
     // The switch reads all of a restored state. No client waits for that yet, as it would later.

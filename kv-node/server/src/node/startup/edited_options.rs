@@ -20,6 +20,7 @@ use kv_repl::Role;
 use kv_repl::unstable::{Derived, DerivedCommand, ReplicaExt};
 use kv_store::journal::NOTICES_SETTING;
 use kv_store::memory::{EVICTION_SETTING, EvictionPolicy};
+use kv_store::unstable::memory::SPACE_LIMITS_SETTING;
 use kv_store::{Op, Outcome, Store};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -169,6 +170,7 @@ fn op_for(option: ClusterOption, value: &str) -> Option<Op<'_>> {
         false => setting(name, value),
     };
     Some(match option {
+        ClusterOption::DatabaseLimits => unless_default(SPACE_LIMITS_SETTING.as_bytes(), ""),
         ClusterOption::Policy => unless_default(EVICTION_SETTING, EvictionPolicy::NoEviction.name()),
         ClusterOption::MaxMemory => Op::SetMemoryLimit { bytes: Some(value.parse().ok()?).filter(|bytes| *bytes > 0) },
         ClusterOption::Notifications => unless_default(NOTICES_SETTING, ""),
@@ -213,6 +215,7 @@ fn log_differences(node: &Node, own: &Given, logged: &Values) -> Values {
 pub(crate) fn values_in_effect(node: &Node) -> Values {
     let in_effect = |option: ClusterOption| {
         let value = match option {
+            ClusterOption::DatabaseLimits => node.eviction.database_limits().to_string(),
             ClusterOption::Policy => node.eviction.policy().name().to_owned(),
             ClusterOption::MaxMemory => {
                 node.backend.with_state(|state| state.memory_limit_bytes()).unwrap_or(0).to_string()

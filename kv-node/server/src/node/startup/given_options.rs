@@ -22,6 +22,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use kv_repl::NodeId;
 use kv_store::ReadView;
+use kv_store::unstable::memory::SPACE_LIMITS_SETTING;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -39,6 +40,7 @@ pub type Values = BTreeMap<String, String>;
 /// An option of a node for a setting of the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterOption {
+    DatabaseLimits,
     Policy,
     MaxMemory,
     Notifications,
@@ -47,12 +49,19 @@ pub enum ClusterOption {
 }
 
 impl ClusterOption {
-    /// The policy comes before the limit, so that a new limit never evicts by the old policy.
-    pub const ALL: [ClusterOption; 5] =
-        [Self::Policy, Self::MaxMemory, Self::Notifications, Self::ProtectedMode, Self::ScriptTimeout];
+    /// The policies come before the limit, so that a new limit never evicts by an old policy.
+    pub const ALL: [ClusterOption; 6] = [
+        Self::DatabaseLimits,
+        Self::Policy,
+        Self::MaxMemory,
+        Self::Notifications,
+        Self::ProtectedMode,
+        Self::ScriptTimeout,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
+            Self::DatabaseLimits => SPACE_LIMITS_SETTING,
             Self::Policy => "maxmemory-policy",
             Self::MaxMemory => "max-memory",
             Self::Notifications => "notify-keyspace-events",

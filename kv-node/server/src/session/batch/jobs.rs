@@ -108,7 +108,7 @@ impl Batch<'_> {
             return Box::pin(self.prove_login(client, end)).await;
         }
 
-        await_eviction(&client.node).await;
+        await_eviction(&client.node, client.database).await;
         let numbers =
             self.replay.as_ref().map_or(self.records.done() as u64, |replay| replay.number(self.records.done()))..;
         let job = |((record, request), number)| job_of(record, request, number, client);

@@ -5,7 +5,8 @@ use std::mem;
 use std::sync::Arc;
 
 use kv_node_resp::{Code, Effect, Frame, FrameExt};
-use kv_store::Outcome;
+use kv_repl::unstable::ReplicaExt;
+use kv_store::{Outcome, Space};
 
 use super::{Batch, Step, is_hindered, may_have_run};
 use crate::command::spec::Request;
@@ -28,7 +29,7 @@ const REPLY_LOST: &str = "the command has run, but the replies before it exceed 
 impl Batch<'_> {
     /// Submits the steps before `end`. The reads among them become ops.
     pub(super) async fn write(&mut self, client: &mut Client, end: usize) {
-        await_eviction(&client.node).await;
+        await_eviction(&client.node, client.database).await;
 
         let mut ops = Vec::with_capacity(end - self.records.done());
         for (record, request) in self.records.until_mut(end) {
@@ -212,9 +213,9 @@ impl Batch<'_> {
     }
 }
 
-pub(super) async fn await_eviction(node: &Node) {
-    if node.eviction.is_behind() {
-        Box::pin(node.eviction.catch_up()).await;
+pub(super) async fn await_eviction(node: &Node, database: Space) {
+    if node.eviction.is_behind(database) {
+        Box::pin(node.eviction.catch_up(database)).await;
     }
 }
 

@@ -168,7 +168,9 @@ async fn write(host: &dyn Host, attempt: Attempt, ops: &[Bytes]) -> Result<(), F
     }
     for outcome in host.submit_while(ops, check).await? {
         match outcome {
-            Outcome::OutOfMemory => return Err(Failure::Refused("the target has reached its memory limit".to_owned())),
+            Outcome::OutOfMemory | Outcome::SpaceFull(_) => {
+                return Err(Failure::Refused("the target has reached its memory limit".to_owned()));
+            }
             Outcome::Invalid | Outcome::TooLarge => return Err(Failure::Refused(CANNOT_STORE.to_owned())),
             _ => {}
         }

@@ -8,6 +8,7 @@ mod memory;
 mod reservations;
 mod sequences;
 mod settings;
+mod space_limits;
 mod transactions;
 
 use bytes::Bytes;
