@@ -3,6 +3,7 @@
 
 mod administration;
 mod collections;
+mod database_limits;
 mod eviction;
 mod json;
 mod messages;

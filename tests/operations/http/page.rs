@@ -202,7 +202,9 @@ fn the_page_shows_data_and_clients() {
     let (_waiting, mut browser) = (use_all_types(&cluster), Browser::start());
     browser.open(port, "/", DESKTOP);
     let memory = ["Limit\n16.0 MiB, 0% used", "Archive\nup to date"];
-    let keys = ["Keys\n40\nhash\n10\nlist\n10\nset\n10\nsorted set\n10\ndatabase 1\n40"];
+    let limits = ["SET", "maxmemory-databases", "1=32kb:allkeys-lru"];
+    redis::cmd("CONFIG").arg(&limits).exec(&mut cluster.client(1)).expect("confirmed");
+    let keys = ["Keys\n40\nhash\n10\nlist\n10\nset\n10\nsorted set\n10", "1\tallkeys-lru\t", "% of 32.0 KiB\t40\t"];
     for text in [&memory[..], &keys, &["Blocked\n1\nSubscribers\n1", "Slowest commands, p99"]].concat() {
         browser.wait_for(text);
     }

@@ -6,7 +6,6 @@
 //! then runs on a view with only these. Large strings and collections are shared with the store.
 
 use std::cell::Cell;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use kv_store::{Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
 
 use crate::command::spec::Request;
 use crate::memory::eviction::Uses;
-use crate::monitor::counters::Lookups;
+use crate::monitor::counters::{Hits, Lookups};
 use crate::node::Node;
 use crate::replication::backend::Backend;
 use crate::replication::errors::reply_to_write;
@@ -51,8 +50,8 @@ pub(crate) struct CountedView<'a> {
     pub(crate) waited: Duration,
     uses: &'a Uses,
     lookups: &'a Lookups,
-    found: Cell<u64>,
-    missed: Cell<u64>,
+    /// Those in `space` that `lookups` lacks.
+    hits: Cell<Hits>,
 }
 
 impl<'a> CountedView<'a> {
@@ -66,8 +65,7 @@ impl<'a> CountedView<'a> {
             waited: Duration::ZERO,
             uses: &node.eviction.uses,
             lookups: &node.counters.lookups,
-            found: Cell::new(0),
-            missed: Cell::new(0),
+            hits: Cell::default(),
         }
     }
 
@@ -83,9 +81,16 @@ impl<'a> CountedView<'a> {
 
     pub(super) fn get(&self, key: &[u8]) -> Option<StoredValueRef<'_>> {
         let stored = self.state.get_in(self.space.get(), key);
-        let count = if stored.is_some() { &self.found } else { &self.missed };
-        count.set(count.get() + 1);
+        let mut hits = self.hits.get();
+        *if stored.is_some() { &mut hits.found } else { &mut hits.missed } += 1;
+        self.hits.set(hits);
         stored
+    }
+
+    fn select(&self, space: Space) {
+        if space != self.space.get() {
+            self.lookups.add(self.space.replace(space), self.hits.take());
+        }
     }
 
     /// Counts a use of a key that the request does not name, for eviction.
@@ -114,11 +119,7 @@ impl<'a> CountedView<'a> {
 
 impl Drop for CountedView<'_> {
     fn drop(&mut self) {
-        for (total, more) in [(&self.lookups.found, self.found.get()), (&self.lookups.missed, self.missed.get())] {
-            if more > 0 {
-                total.fetch_add(more, Relaxed);
-            }
-        }
+        self.lookups.add(self.space.get(), self.hits.get());
     }
 }
 
@@ -335,7 +336,7 @@ impl Read {
 
     /// Reads the state, and returns the reply.
     pub(crate) fn run(self, view: &CountedView<'_>) -> Frame {
-        view.space.set(self.space);
+        view.select(self.space);
         let before_bytes = view.copied_bytes.get();
         if before_bytes > view.copied_bytes_max {
             return Frame::error(TOO_MANY_ELEMENTS);
@@ -387,7 +388,7 @@ impl LoggedRead {
             match outcomes.next() {
                 // The outcome decides, because a proxy's request may have run at another level.
                 Some(Outcome::Length(length)) => {
-                    node.counters.lookups.found.fetch_add(1, Relaxed);
+                    node.counters.lookups.add(self.read.space, Hits { found: 1, missed: 0 });
                     return Frame::count(length);
                 }
                 Some(Outcome::Value(stored)) => pairs.extend(stored.map(|stored| (key.clone(), stored))),
@@ -411,8 +412,13 @@ impl LoggedRead {
         view.has_parts = true;
         // The estimate may have been low, because the writes before the read had not happened yet.
         let is_long = self.read.cost.of(&state, Space::ZERO) > QUICK_COST_MAX && !self.read.is_on_strings();
+        let database = self.read.space;
         let run = || (self.read.run)(&view);
-        if is_long { block(run) } else { run() }
+        let reply = if is_long { block(run) } else { run() };
+
+        // The view has the pairs in database 0, whichever they were read from.
+        node.counters.lookups.add(database, view.hits.take());
+        reply
     }
 }
 

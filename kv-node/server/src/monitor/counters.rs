@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kv_node_resp::{Frame, FrameExt};
 use kv_repl::status::Stats;
+use kv_store::Space;
 use parking_lot::{Mutex, MutexGuard};
 
 /// Most kinds of errors that are counted. Scripts can make up new ones.
@@ -45,11 +46,30 @@ pub(crate) struct Counters {
     errors: Mutex<BTreeMap<Vec<u8>, u64>>,
 }
 
-/// The keys that reads have looked up.
+/// The keys that reads have looked up, by database.
 #[derive(Debug, Default)]
-pub(crate) struct Lookups {
-    pub(crate) found: AtomicU64,
-    pub(crate) missed: AtomicU64,
+pub(crate) struct Lookups(Mutex<BTreeMap<Space, Hits>>);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Hits {
+    pub(crate) found: u64,
+    pub(crate) missed: u64,
+}
+
+impl Lookups {
+    pub(crate) fn add(&self, database: Space, more: Hits) {
+        if more == Hits::default() {
+            return;
+        }
+        let mut all = self.0.lock();
+        let hits = all.entry(database).or_default();
+        hits.found += more.found;
+        hits.missed += more.missed;
+    }
+
+    pub(crate) fn by_database(&self) -> BTreeMap<Space, Hits> {
+        self.0.lock().clone()
+    }
 }
 
 impl Counters {
@@ -77,11 +97,10 @@ impl Counters {
             &self.commands,
             &self.received_bytes,
             &self.sent_bytes,
-            &self.lookups.found,
-            &self.lookups.missed,
         ] {
             counter.store(0, Relaxed);
         }
+        self.lookups.0.lock().clear();
         self.errors().clear();
     }
 }

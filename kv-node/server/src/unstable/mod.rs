@@ -228,6 +228,7 @@ pub mod status {
     }
 
     pub mod setup {
+        pub use crate::monitor::status::endangered::Endangered;
         pub use crate::monitor::status::setup::{Protections, Setup, Storage};
         pub use crate::proxy::registry::SeenProxy;
     }

@@ -24,6 +24,7 @@ use crate::command::spec::{Argument, Category, CommandError, Group, Resuming};
 use crate::command::table::Command;
 use crate::command::{Action, Libraries};
 use crate::monitor::counters::memory_corruptions;
+use crate::monitor::status::databases::{self, Database};
 use crate::monitor::status::memory::{MemoryStatus, MemoryUsage};
 use crate::monitor::status::role_name;
 use crate::node::Node;
@@ -58,6 +59,8 @@ static MACHINE_BYTES: LazyLock<u64> = LazyLock::new(|| machine_bytes().unwrap_or
 struct Facts<'a> {
     node: &'a Node,
     is_sentinel: bool,
+    /// The one that the client has selected.
+    database: Space,
     status: Lazy<'a, ReplicaStatus>,
     stats: Lazy<'a, Stats>,
 }
@@ -67,7 +70,7 @@ type Lazy<'a, T> = LazyCell<T, &'a dyn Fn() -> T>;
 
 type Section = fn(&mut Vec<u8>, &Facts<'_>);
 
-const SECTIONS: [(&str, Section); 14] = [
+const SECTIONS: [(&str, Section); 15] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -81,6 +84,7 @@ const SECTIONS: [(&str, Section); 14] = [
     ("Latencystats", latencies),
     ("Cluster", cluster),
     ("Raft", raft),
+    ("Databases", databases),
     ("Keyspace", keyspace),
 ];
 
@@ -97,11 +101,12 @@ const LONG: [&str; 2] = ["Commandstats", "Latencystats"];
 fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
     let is_sentinel = client.connection.is_sentinel();
+    let database = client.database;
     let asked: Vec<Vec<u8>> = request[1..].iter().map(|section| section.to_ascii_lowercase()).collect();
     Action::report(move || {
         let status = || node.backend.status();
         let stats = || node.backend.stats();
-        let facts = Facts { node: &node, is_sentinel, status: Lazy::new(&status), stats: Lazy::new(&stats) };
+        let facts = Facts { node: &node, is_sentinel, database, status: Lazy::new(&status), stats: Lazy::new(&stats) };
         let text = report(&facts, &asked).into();
         Ok(Frame::Verbatim { format: *b"txt", text })
     })
@@ -170,7 +175,7 @@ fn clients(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     field(text, "watching_clients", census.watching);
 }
 
-fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+fn memory(text: &mut Vec<u8>, Facts { node, database, .. }: &Facts<'_>) {
     let MemoryStatus { formula, bytes_by_formula, limit_bytes } = MemoryStatus::of(node);
     let limit_bytes = limit_bytes.unwrap_or(0);
     let usage = MemoryUsage::of(node);
@@ -201,7 +206,9 @@ fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     field(text, "maxmemory", limit_bytes);
     field(text, "maxmemory_human", for_humans(limit_bytes));
     field(text, "maxmemory_formula", formula);
-    field(text, "maxmemory_policy", node.eviction.policy().name());
+    // Job queues read this field, to warn if their jobs can be evicted.
+    field(text, "maxmemory_policy", node.eviction.policy_of(*database).name());
+    field(text, "maxmemory_policy_cluster", node.eviction.policy().name());
 }
 
 /// A size in the units of Redis, which dashboards show as they are.
@@ -246,8 +253,9 @@ fn stats(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     field(text, "expired_keys", node.backend.expired_count());
     field(text, "evicted_keys", node.eviction.evicted_count());
     field(text, "evicted_clients", node.buffers.evicted_count.load(Relaxed));
-    field(text, "keyspace_hits", counters.lookups.found.load(Relaxed));
-    field(text, "keyspace_misses", counters.lookups.missed.load(Relaxed));
+    let lookups = counters.lookups.by_database();
+    field(text, "keyspace_hits", lookups.values().map(|hits| hits.found).sum::<u64>());
+    field(text, "keyspace_misses", lookups.values().map(|hits| hits.missed).sum::<u64>());
     for (name, kind) in [
         ("pubsub_channels", Kind::Channel),
         ("pubsub_patterns", Kind::Pattern),
@@ -438,6 +446,21 @@ fn raft_log(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>) {
     if let Some(bytes) = files.checkpoint_bytes {
         field(text, "snapshot_last_size", bytes);
         field(text, "snapshot_last_time_secs", last_save_s(node));
+    }
+}
+
+/// Exporters refuse the lines of `Keyspace` if they have more fields than in Redis.
+fn databases(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
+    for Database { number, keys, bytes, limit_bytes, policy, hits, misses, expired, evicted } in databases::in_use(node)
+    {
+        let limit_bytes = limit_bytes.unwrap_or(0);
+        line(
+            text,
+            format_args!(
+                "database{number}:keys={keys},used_memory={bytes},maxmemory={limit_bytes},maxmemory_policy={policy},\
+                 hits={hits},misses={misses},expired_keys={expired},evicted_keys={evicted}"
+            ),
+        );
     }
 }
 

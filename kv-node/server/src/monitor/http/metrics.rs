@@ -16,6 +16,7 @@ use crate::command::search::indexes::IndexStatus;
 use crate::monitor::certificates;
 use crate::monitor::counters::memory_corruptions;
 use crate::monitor::status::conditions;
+use crate::monitor::status::databases::{self, Database};
 use crate::monitor::status::health::{checks, is_disk_full, lag_entries};
 use crate::monitor::status::import::{ImportStatus, STATES};
 use crate::node::Node;
@@ -46,6 +47,7 @@ pub(super) async fn page(source: &Source) -> String {
     let help = "Whether the disk is full. If so, the node refuses commands that add data, or all writes.";
     page.gauge("kv_disk_full", help, u8::from(is_disk_full(node, &status)));
     data(&mut page, node);
+    databases(&mut page, node);
     indexes(&mut page, node);
     archive(&mut page, node);
     import(&mut page, node);
@@ -139,6 +141,26 @@ fn data(page: &mut Page, node: &Node) {
     page.gauge("kv_memory_used_bytes", "Size of the data as it counts against maxmemory.", used_bytes);
     page.gauge("kv_memory_limit_bytes", "The setting maxmemory; 0 if there is no limit.", limit_bytes.unwrap_or(0));
     page.gauge("kv_process_memory_bytes", "Memory used by the process.", command::process_memory_bytes());
+}
+
+fn databases(page: &mut Page, node: &Node) {
+    let all = databases::in_use(node);
+    let mut add = |kind, name, help, value: fn(&Database) -> u64| {
+        page.labelled(kind, [name, help, "db"], all.iter().map(|database| (database.number, value(database))));
+    };
+
+    add("gauge", "kv_database_keys", "Keys in a database.", |one| one.keys);
+    add("gauge", "kv_database_used_bytes", "Size of a database as it counts against the limits.", |one| one.bytes);
+    let help = "A database's own memory limit; 0 if it has none.";
+    add("gauge", "kv_database_limit_bytes", help, |one| one.limit_bytes.unwrap_or(0));
+    add("counter", "kv_database_hits_total", "Keys that reads on this node have found.", |one| one.hits);
+    add("counter", "kv_database_misses_total", "Keys that reads on this node have not found.", |one| one.misses);
+    add("counter", "kv_database_expired_keys_total", "Keys that have expired. Each node counts all.", |one| {
+        one.expired
+    });
+    add("counter", "kv_database_evicted_keys_total", "Keys that were evicted. Each node counts all.", |one| {
+        one.evicted
+    });
 }
 
 /// The tables of each search index on this node.

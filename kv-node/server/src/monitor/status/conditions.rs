@@ -13,13 +13,14 @@ use kv_node_util::units::{show_bytes, show_seconds};
 use kv_repl::NodeId;
 use kv_repl::health::{Halt, Obstacle};
 use kv_repl::status::{PeerProblem, ReplicaStatus};
-use kv_store::Store;
+use kv_store::Space;
 use kv_store::unstable::Slots;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use crate::monitor::certificates::{self, Chain, Port};
 use crate::monitor::counters::memory_corruptions;
+use crate::monitor::status::databases::Fill;
 use crate::monitor::status::halt;
 use crate::monitor::status::health::is_disk_full;
 use crate::monitor::status::import::ImportStatus;
@@ -57,6 +58,8 @@ const ALL: &[Rule] = &[
     Rule("rolled_back", CRITICAL, rolled_back),
     Rule("memory_full", CRITICAL, memory_full),
     Rule("memory_high", WARNING, memory_high),
+    Rule("database_full", CRITICAL, database_full),
+    Rule("database_high", WARNING, database_high),
     Rule("container_memory_high", WARNING, container_memory_high),
     Rule("disk_full", CRITICAL, disk_full),
     Rule("disk_low", WARNING, disk_low),
@@ -117,8 +120,10 @@ pub(crate) fn names() -> impl Iterator<Item = (&'static str, &'static str)> {
 struct Facts {
     id: NodeId,
     status: ReplicaStatus,
-    /// The size of the data, and that at which writes are refused, if the first is near the second.
-    high_memory: Option<(u64, u64)>,
+    /// Present if data that cannot make room is near the limit of the cluster.
+    high_memory: Option<Fill>,
+    /// The databases that are near a limit of their own, at which their writes are refused.
+    high_databases: Vec<(Space, Fill)>,
     /// `maxmemory`.
     memory_limit_bytes: u64,
     has_refused_write: bool,
@@ -158,10 +163,9 @@ impl Facts {
         let status = node.backend.status();
         let stats = node.backend.stats();
         let now = Instant::now();
-        let limited = |store: &Store| {
-            Some((store.memory_bytes(), store.memory_ceiling_bytes().filter(|_| !store.writes_evict())?))
-        };
-        let memory = node.replication.with_store(limited).flatten();
+        let memory = node.replication.with_store(Fill::of_cluster).flatten();
+        let mut high_databases = node.replication.with_store(Fill::of_databases).unwrap_or_default();
+        high_databases.retain(|(_, fill)| is_near(fill.used_bytes, fill.limit_bytes));
         let refusals = node.counters.errors().get(&b"OOM"[..]).copied().unwrap_or(0);
         let seen = &node.incidents;
         let flaws = stats.scrub_flaws + stats.entries_repaired + stats.checkpoints_skipped;
@@ -180,7 +184,8 @@ impl Facts {
             is_isolated: host.is_some_and(|host| host.memory().gate.is_isolated()),
             move_obstacle: moving.and_then(|shards| shards.steward.progress.lock().obstacle.clone()),
             id: status.me.id,
-            high_memory: memory.filter(|(used, limit)| is_near(*used, *limit)),
+            high_memory: memory.filter(|fill| is_near(fill.used_bytes, fill.limit_bytes)),
+            high_databases,
             memory_limit_bytes: node.replication.with_store(|store| store.memory_limit_bytes()).flatten().unwrap_or(0),
             has_refused_write: seen.refusals.has_grown(refusals, now, REFUSAL_TIME),
             container_memory: cgroup_limit_bytes().map(|limit| (anonymous_bytes(), limit)),
@@ -276,8 +281,12 @@ fn rolled_back(facts: &Facts) -> Option<String> {
 }
 
 /// A write is refused if it would exceed the limit, so the data usually stays just below it.
+fn is_full(facts: &Facts, high: Fill) -> bool {
+    high.used_bytes >= high.limit_bytes || facts.has_refused_write
+}
+
 fn memory_full(facts: &Facts) -> Option<String> {
-    facts.high_memory.filter(|(used, ceiling)| used >= ceiling || facts.has_refused_write)?;
+    facts.high_memory.filter(|fill| is_full(facts, *fill))?;
     Some(format!(
         "the data has reached the memory limit of {}, so writes fail with OOM: delete keys, or raise maxmemory",
         show_bytes(facts.memory_limit_bytes)
@@ -288,6 +297,21 @@ fn memory_high(facts: &Facts) -> Option<String> {
     facts.high_memory.filter(|_| memory_full(facts).is_none())?;
     let limit = show_bytes(facts.memory_limit_bytes);
     Some(format!("the data is near the memory limit of {limit}: delete keys, or raise maxmemory"))
+}
+
+fn database_full(facts: &Facts) -> Option<String> {
+    let (database, fill) = facts.high_databases.iter().find(|(_, fill)| is_full(facts, *fill))?;
+    Some(format!(
+        "database {database} has reached its limit of {}, so its writes fail with OOM: delete keys, or raise it in \
+         maxmemory-databases",
+        show_bytes(fill.limit_bytes)
+    ))
+}
+
+fn database_high(facts: &Facts) -> Option<String> {
+    let (database, fill) = facts.high_databases.iter().find(|(_, fill)| !is_full(facts, *fill))?;
+    let limit = show_bytes(fill.limit_bytes);
+    Some(format!("database {database} is near its limit of {limit}: delete keys, or raise it in maxmemory-databases"))
 }
 
 fn container_memory_high(facts: &Facts) -> Option<String> {

@@ -2,6 +2,8 @@
 //! verify` read.
 
 pub(crate) mod conditions;
+pub(crate) mod databases;
+pub(crate) mod endangered;
 pub(crate) mod halt;
 pub(crate) mod health;
 pub(crate) mod import;

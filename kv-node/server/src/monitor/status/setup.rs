@@ -10,6 +10,7 @@ use kv_node_util::mount::Mount;
 use kv_node_util::system::read_proc;
 use serde::{Deserialize, Serialize};
 
+use super::endangered::{self, Endangered};
 use crate::node::Node;
 use crate::node::options::Configured;
 use crate::node::startup::edited_options::values_in_effect;
@@ -37,6 +38,9 @@ pub struct Setup {
     /// The proxies that are connected to the node. `None` from release 0.1.6.
     #[serde(default)]
     pub proxies: Option<Vec<SeenProxy>>,
+    /// Locks and queues that can be evicted. Empty from release 0.1.6.
+    #[serde(default)]
+    pub endangered: Vec<Endangered>,
 }
 
 /// The protections that an operator can undo while a cluster runs.
@@ -86,6 +90,7 @@ impl Setup {
             given_options: given_options.clone(),
             values_in_effect: if node.replication.has_caught_up() { values_in_effect(node) } else { Values::new() },
             proxies: Some(node.proxies.list()),
+            endangered: node.backend.fork().map(|(store, _)| endangered::find(&store)).unwrap_or_default(),
         }
     }
 }

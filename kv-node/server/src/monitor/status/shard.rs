@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_store::Space;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -34,6 +35,9 @@ pub struct ShardStatus {
     /// With those of slots that are arriving or have left.
     pub keys: u64,
     pub memory_bytes: u64,
+    /// The limit that database 0, which has all keys of a shard, has of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_limit_bytes: Option<u64>,
     pub map: Vec<Shard>,
     pub stage: Stage,
     /// A sentence about each shard outside of the cluster that this node has met lately.
@@ -70,6 +74,7 @@ impl ShardStatus {
             progress: shards.steward.progress.lock().clone(),
             keys: state.len(),
             memory_bytes: state.memory_bytes(),
+            database_limit_bytes: node.eviction.database_limits().bytes_of(Space::ZERO),
             map: node.shard_map(),
             stage: host.stage(),
             strangers: host.strangers(),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kv_store::{ReadView, Space};
 use serde::{Deserialize, Serialize};
 
+use super::databases::{self, Database};
 use crate::clients::counts::Clients;
 use crate::command::spec::{Flags, Spec};
 use crate::node::Node;
@@ -22,6 +23,7 @@ pub(crate) struct Usage {
     memory_limit_bytes: Option<u64>,
     /// The largest databases.
     keys_by_database: BTreeMap<u32, u64>,
+    databases: Vec<Database>,
     keys_by_type: BTreeMap<String, u64>,
     /// Whether `keys_by_type` comes from a sample.
     are_types_estimated: bool,
@@ -39,8 +41,12 @@ struct CommandLatency {
 
 impl Usage {
     pub(super) fn of(node: &Node) -> Usage {
-        let mut usage =
-            Usage { clients: Clients::of(&node.connections), slowest_commands: slowest(node), ..Usage::default() };
+        let mut usage = Usage {
+            databases: databases::in_use(node),
+            clients: Clients::of(&node.connections),
+            slowest_commands: slowest(node),
+            ..Usage::default()
+        };
         // On a copy, so that apply does not wait for the sample.
         usage.add_data(&node.replication.local_view());
         usage

@@ -2,7 +2,7 @@
 
 use kv_node_util::units::show_bytes;
 use kv_server::unstable::auth::peers::PeerProtection;
-use kv_server::unstable::status::setup::Storage;
+use kv_server::unstable::status::setup::{Endangered, Storage};
 use kv_store::integrity::HashFunction;
 
 use super::survey::Node;
@@ -18,8 +18,18 @@ const SHARE_IT: &str = "set --archive to s3://BUCKET/PREFIX, or to a network fil
 /// the survey has noted.
 pub(super) type Check = fn(&Node, &[Node]) -> Option<Finding>;
 
-pub(super) const ALL: [Check; 9] =
-    [voters, same_state, peer_port, password, memory_limit, archive, archive_storage, held_upgrade, state_hash];
+pub(super) const ALL: [Check; 10] = [
+    voters,
+    same_state,
+    peer_port,
+    password,
+    memory_limit,
+    eviction,
+    archive,
+    archive_storage,
+    held_upgrade,
+    state_hash,
+];
 
 fn voters(node: &Node, _: &[Node]) -> Option<Finding> {
     const CHECK: &str = "voters";
@@ -92,6 +102,18 @@ fn memory_limit(node: &Node, _: &[Node]) -> Option<Finding> {
             "run CONFIG SET maxmemory with half of a node's memory, or set --max-memory on all nodes",
         ),
     })
+}
+
+fn eviction(node: &Node, _: &[Node]) -> Option<Finding> {
+    let endangered = &node.setup.as_ref().filter(|setup| !setup.endangered.is_empty())?.endangered;
+    let describe = |Endangered { database, policy, owner, prefix }: &Endangered| {
+        format!("in database {database}, {policy} can evict {prefix}*, which looks like {owner}")
+    };
+    Some(Finding::warning(
+        "eviction",
+        endangered.iter().map(describe).collect::<Vec<_>>().join("; "),
+        "give the cache a database of its own, and evict only there: see docs/cache.md",
+    ))
 }
 
 fn archive(node: &Node, all: &[Node]) -> Option<Finding> {
