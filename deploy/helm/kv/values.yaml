@@ -36,6 +36,9 @@ memory: 2Gi
 maxmemory: ""
 # Which keys are evicted at that limit. A changed value applies in the same way.
 maxmemoryPolicy: noeviction
+# Limits and policies of single databases, such as "1=256mb:allkeys-lru" for a cache beside queues and locks. To
+# remove all of them later, set "0=0".
+maxmemoryDatabases: ""
 # Other resources of a node. A memory request or limit here overrides `memory`.
 resources:
   requests: {cpu: 500m}

@@ -59,6 +59,9 @@ spec:
         # The memory limit for data.
         - {name: KV_MAX_MEMORY, value: {{ include "kv.maxmemory" . | quote }}}
         - {name: KV_MAXMEMORY_POLICY, value: {{ .Values.maxmemoryPolicy }}}
+        {{- with .Values.maxmemoryDatabases }}
+        - {name: KV_MAXMEMORY_DATABASES, value: {{ quote . }}}
+        {{- end }}
         - {name: KV_DROP_IN, value: {{ quote .Values.dropIn }}}
         {{- if .Values.reportAsPrimary }}
         - {name: KV_REPORT_AS_PRIMARY, value: "true"}

@@ -46,7 +46,8 @@ pub(super) fn import(args: &ImportArgs, path: &Path, mut target: Option<Target>)
     if holds && args.merge {
         return Err(Error::fatal("--merge needs an RDB file: the commands of an AOF would change other keys"));
     }
-    let input = format!("{hash:032x} {} {} {}", limits.databases_count, args.merge, env!("CARGO_PKG_VERSION"));
+    let input =
+        format!("{hash:032x} {} {} {}", check.options.limits.databases_count, args.merge, env!("CARGO_PKG_VERSION"));
     // The check may have taken long.
     require_room(args, &mut target, Some(&input))?;
     target.claim().and_then(|()| require_room(args, &mut target, Some(&input)))?;

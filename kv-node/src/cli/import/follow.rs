@@ -345,7 +345,7 @@ impl<'a> Follower<'a> {
     fn load_snapshot(&mut self, link: &mut Link, stream: Stream) -> Result<(), Error> {
         let spooled = self.args.spool.as_ref().map(|dir| Spooled::of(dir, &stream));
         if let Some(spooled) = &spooled {
-            spooled.write(link, self.loader.options, &mut Idle::of(links_of(&mut self.shards)))?;
+            spooled.write(link, self.loader.options.clone(), &mut Idle::of(links_of(&mut self.shards)))?;
         }
         let replication = self.replication();
         replication.streams.push(stream);

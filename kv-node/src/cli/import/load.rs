@@ -1,6 +1,6 @@
 //! Passes the keys of a snapshot and the commands after it to the cluster, or only checks them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 use bytes::Bytes;
@@ -30,15 +30,17 @@ const UNREADABLE_INDEXES: &str = "the search indexes of the snapshot (module typ
     use --from with a user who may run FT._LIST and FT.INFO, or run FT.CREATE on the cluster afterwards";
 
 /// The settings of a cluster that decide what fits.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Limits {
     pub(super) databases_count: u64,
     pub(super) memory_bytes: Option<u64>,
+    /// The limits that databases have of their own.
+    pub(super) database_bytes: BTreeMap<u64, u64>,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { databases_count: 16, memory_bytes: None }
+        Limits { databases_count: 16, memory_bytes: None, database_bytes: BTreeMap::new() }
     }
 }
 
@@ -53,7 +55,7 @@ pub(super) enum OnUnfit {
     Stop,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Options {
     pub(super) limits: Limits,
     pub(super) on_unfit: OnUnfit,
@@ -82,8 +84,8 @@ pub(super) struct Tally {
     pub(super) unfit_count: u64,
     /// The values that the cluster cannot store exactly.
     changed_count: u64,
-    /// A lower bound of what the keys of snapshots count against the memory limit.
-    memory_bytes: u64,
+    /// A lower bound of what the keys of snapshots count against the memory limits, by database.
+    memory_bytes: BTreeMap<u64, u64>,
 }
 
 #[derive(Default)]
@@ -100,8 +102,8 @@ pub(super) struct Loader {
     pub(super) stream_start: (Option<String>, Option<u64>),
     /// The key that is being read, unless it is skipped.
     key: Option<Builder>,
-    /// Its share of [`Tally::memory_bytes`]; `None` if it has expired.
-    key_bytes: Option<u64>,
+    /// Its database and its share of [`Tally::memory_bytes`]; `None` if it has expired.
+    key_bytes: Option<(u64, u64)>,
     /// Counts the keys of snapshots, including those that are skipped.
     key_number: u64,
     /// The numbers of keys that do not fit. A merge needs them from the check of its file.
@@ -135,7 +137,7 @@ impl Loader {
                 if self.options.merges && (is_expired || self.unfit_keys.contains(&self.key_number)) {
                     return Ok(());
                 }
-                self.key_bytes = (!is_expired).then_some(name.len() as u64 + KEY_OVERHEAD_BYTES);
+                self.key_bytes = (!is_expired).then_some((database, name.len() as u64 + KEY_OVERHEAD_BYTES));
                 self.begin_key(database, name, deadline_ms, self.options.merges)
             }
             Item::Part(part) if is_whole(&part) && self.target.is_some() && !self.options.merges => self.whole(part),
@@ -272,19 +274,36 @@ impl Loader {
 
     /// Fails if the keys certainly exceed the memory limit.
     pub(super) fn check_memory(&self) -> Result<(), Error> {
-        match self.options.limits.memory_bytes {
-            Some(limit) if self.tally.memory_bytes > limit => Err(Error::Fatal(format!(
-                "the keys need at least {}, but the cluster's maxmemory is {}; nothing was written",
-                HumanBytes(self.tally.memory_bytes),
-                HumanBytes(limit)
+        let Limits { memory_bytes, database_bytes, .. } = &self.options.limits;
+        let needed = &self.tally.memory_bytes;
+        let check = |keys: &str, bytes: u64, name: &str, limit_bytes: u64| match bytes > limit_bytes {
+            true => Err(Error::Fatal(format!(
+                "{keys} need at least {}, but {name} is {}; nothing was written",
+                HumanBytes(bytes),
+                HumanBytes(limit_bytes)
             ))),
-            _ => Ok(()),
+            false => Ok(()),
+        };
+
+        for (database, limit_bytes) in database_bytes {
+            let bytes = needed.get(database).copied().unwrap_or(0);
+            check(
+                &format!("the keys of database {database}"),
+                bytes,
+                "its limit in maxmemory-databases",
+                *limit_bytes,
+            )?;
         }
+        check("the keys", needed.values().sum(), "the cluster's maxmemory", memory_bytes.unwrap_or(u64::MAX))
     }
 
     /// Says what a dry run has found, and fails unless all of it fits.
     pub(super) fn verdict(&self) -> Result<(), Error> {
-        print_line(format_args!("found {}; at least {} in memory", self.tally, HumanBytes(self.tally.memory_bytes)));
+        print_line(format_args!(
+            "found {}; at least {} in memory",
+            self.tally,
+            HumanBytes(self.tally.memory_bytes.values().sum())
+        ));
         self.check_memory()?;
         self.require_fit().inspect(|()| print_line("everything fits; nothing was written"))
     }
@@ -355,7 +374,7 @@ impl Loader {
     }
 
     fn count_bytes(&mut self, part: &Part<'_>) {
-        if let (Some(bytes), Part::Piece(piece)) = (&mut self.key_bytes, part) {
+        if let (Some((_, bytes)), Part::Piece(piece)) = (&mut self.key_bytes, part) {
             *bytes += data_bytes(piece) as u64;
         }
     }
@@ -381,7 +400,9 @@ impl Loader {
         if self.key.take().is_some() {
             self.tally.keys_count += 1;
             self.tally.expired_count += u64::from(self.key_bytes.is_none());
-            self.tally.memory_bytes += self.key_bytes.unwrap_or(0);
+            if let Some((database, bytes)) = self.key_bytes {
+                *self.tally.memory_bytes.entry(database).or_default() += bytes;
+            }
         }
         Ok(())
     }

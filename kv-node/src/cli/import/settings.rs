@@ -15,8 +15,9 @@ use crate::cli::print_error;
 use crate::cli::remote::client::Client;
 
 /// The settings that are part of the replicated state, each with a remark on setting it.
-const REPLICATED: [(&str, &str); 7] = [
+const REPLICATED: [(&str, &str); 8] = [
     ("maxmemory", " (it limits each shard)"),
+    ("maxmemory-databases", " (after the import has ended)"),
     ("maxmemory-formula", ""),
     ("maxmemory-policy", " (after the import has ended)"),
     ("notify-keyspace-events", ""),

@@ -23,6 +23,8 @@ use kv_node_rdb::ops::PENDING_BYTES_MAX;
 use kv_node_rdb::position::{Position, Stage};
 use kv_node_resp::Frame;
 use kv_server::unstable::command::hold_clock;
+use kv_store::memory::EvictionPolicy;
+use kv_store::unstable::memory::{SPACE_LIMITS_SETTING, SpaceLimit, SpaceLimits};
 use kv_store::unstable::{Effect, OpExt};
 use kv_store::{Op, Space};
 
@@ -31,7 +33,7 @@ use super::error::Error;
 use super::lane::{Lane, ask_position, by_slot};
 use super::load::Limits;
 use super::now_ms;
-use super::source::{databases_in_use, number_of};
+use super::source::{databases_in_use, field, number_of};
 use crate::cli::print_error;
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
@@ -124,15 +126,43 @@ impl Target {
         };
         let databases_count = setting("databases")?.as_ref().and_then(number_of);
         let memory_bytes = setting("maxmemory")?.as_ref().and_then(number_of).filter(|bytes| *bytes > 0);
-        let evicts = matches!(setting("maxmemory-policy")?, Some(Frame::Bulk(policy)) if policy != "noeviction");
+        let databases = match setting(SPACE_LIMITS_SETTING)? {
+            Some(Frame::Bulk(text)) => SpaceLimits::decode(&text).unwrap_or_default(),
+            _ => SpaceLimits::default(),
+        };
+        // `CONFIG GET` shows the policy of the selected database.
+        let evicts = match databases.policy_of(Space::ZERO) {
+            None => matches!(setting("maxmemory-policy")?, Some(Frame::Bulk(policy)) if policy != "noeviction"),
+            Some(_) => {
+                let policy = self.retry(|client| field(client, "memory", "maxmemory_policy_cluster"))?;
+                policy.is_some_and(|policy| policy != "noeviction")
+            }
+        };
+
         if evicts && memory_bytes.is_some() {
             return Err(Error::fatal(
                 "the cluster may evict keys during the import; nothing was written. Run CONFIG SET maxmemory-policy \
                  noeviction first, and restore the policy afterwards",
             ));
         }
-        let memory_bytes = memory_bytes.map(|bytes| bytes.saturating_mul(self.lanes.len() as u64));
-        Ok(Limits { databases_count: databases_count.unwrap_or(Limits::default().databases_count), memory_bytes })
+        let may_evict = |limit: &&SpaceLimit| {
+            limit.bytes.or(memory_bytes).is_some()
+                && limit.policy.map_or(evicts, |own| own != EvictionPolicy::NoEviction)
+        };
+        if let Some(SpaceLimit { space, .. }) = databases.all().iter().find(may_evict) {
+            return Err(Error::Fatal(format!(
+                "database {space} may evict keys during the import; nothing was written. Give it the policy noeviction \
+                 first, and afterwards run CONFIG SET {SPACE_LIMITS_SETTING} {databases}"
+            )));
+        }
+
+        let of_all_shards = |bytes: u64| bytes.saturating_mul(self.lanes.len() as u64);
+        let own_limit = |limit: &SpaceLimit| Some((limit.space.get().into(), of_all_shards(limit.bytes?)));
+        Ok(Limits {
+            databases_count: databases_count.unwrap_or(Limits::default().databases_count),
+            memory_bytes: memory_bytes.map(of_all_shards),
+            database_bytes: databases.all().iter().filter_map(own_limit).collect(),
+        })
     }
 
     /// Fails if the cluster has keys.

@@ -56,6 +56,10 @@ pub(super) struct InitArgs {
     /// twice as much memory. A size of 0 sets no limit.
     #[arg(long, value_name = "SIZE", value_parser = questions::memory_limit)]
     max_memory: Option<String>,
+    /// Give databases a memory limit or a policy of their own. A cache beside queues and locks is
+    /// 1=1gb:allkeys-lru, for example.
+    #[arg(long, value_name = "DB=SIZE:POLICY,...", value_parser = questions::database_limits, conflicts_with = "shards")]
+    maxmemory_databases: Option<String>,
     /// Archive all writes in this place. It is s3://BUCKET/PREFIX, a directory that all machines
     /// share, or none.
     #[arg(long, value_name = "ADDRESS", value_parser = questions::archive)]
@@ -83,7 +87,7 @@ pub(super) struct InitArgs {
         long,
         value_name = "HOST",
         value_parser = Host::parse,
-        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards"]
+        conflicts_with_all = ["hosts", "max_memory", "maxmemory_databases", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards"]
     )]
     add: Option<Host>,
     /// With --add, add the node to this shard. It is needed if --dir has the nodes of several.
@@ -94,14 +98,14 @@ pub(super) struct InitArgs {
     #[arg(
         long,
         requires = "hosts",
-        conflicts_with_all = ["max_memory", "archive", "archive_env_file", "load_balancer", "shards", "add", "renew"]
+        conflicts_with_all = ["max_memory", "maxmemory_databases", "archive", "archive_env_file", "load_balancer", "shards", "add", "renew"]
     )]
     add_shard: bool,
     /// Renew the certificates of all nodes in --dir. This needs the folder `authority`, and never
     /// makes a new CA.
     #[arg(
         long,
-        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add"]
+        conflicts_with_all = ["hosts", "max_memory", "maxmemory_databases", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add"]
     )]
     renew: bool,
     /// Replace a machine in --dir with a new one. That gets a node of the same shards, with the
@@ -112,14 +116,14 @@ pub(super) struct InitArgs {
         action = ArgAction::Set,
         value_names = ["OLD", "NEW"],
         value_parser = Host::parse,
-        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add", "renew"]
+        conflicts_with_all = ["hosts", "max_memory", "maxmemory_databases", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add", "renew"]
     )]
     replace: Vec<Host>,
     /// Take this shard out of --dir. Run `kv-node shard remove` first.
     #[arg(
         long,
         value_name = "NUMBER",
-        conflicts_with_all = ["hosts", "max_memory", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add", "renew", "replace"]
+        conflicts_with_all = ["hosts", "max_memory", "maxmemory_databases", "archive", "archive_env_file", "load_balancer", "proxy", "data_dir", "shards", "add", "renew", "replace"]
     )]
     remove_shard: Option<u64>,
 }

@@ -44,7 +44,7 @@ const PARAGRAPHS: [(&str, &[&str]); 13] = [
     ("This key authenticates and encrypts all traffic between the nodes.", &["cluster-key-file"]),
     ("The password of the user default, who may do everything.", &["password-file"]),
     ("TLS for clients and metrics. The node reloads a renewed certificate.", &["client-cert", "client-key"]),
-    ("Limit for the data. A changed value applies once all nodes have it.", &["max-memory"]),
+    ("Limit for the data. A changed value applies once all nodes have it.", &["max-memory", "maxmemory-databases"]),
     ("Archive of all writes, for point-in-time recovery, and its retention period.", &["archive", "archive-keep"]),
     ("If all disks are lost, wait for a restore instead of serving an empty database.", &["hold-empty-start"]),
     ("The region and the credentials of S3.", &["archive-env-file"]),
@@ -75,6 +75,7 @@ pub(super) fn common_settings(answers: &Answers) -> Values {
         ("password-file", in_folder(PASSWORD)),
         ("max-memory", answers.memory_limit.clone()),
     ];
+    settings.extend(answers.database_limits.clone().map(|limits| ("maxmemory-databases", limits)));
     if let Archive::Directory(address) | Archive::Bucket(address) = &answers.archive {
         settings.extend([("archive", address.clone()), ("archive-keep", ARCHIVE_KEEP.to_owned())]);
         settings.push(("hold-empty-start", "true".to_owned()));

@@ -8,6 +8,7 @@ use kv_node_util::home;
 
 use super::machine::Host;
 use super::{InitArgs, InitError, node};
+use crate::cli::serve::first_settings;
 use crate::cli::settings::units::bytes;
 
 /// A lower limit is a size whose unit was forgotten.
@@ -22,6 +23,7 @@ pub(super) enum Archive {
 
 pub(super) struct Answers {
     pub(super) memory_limit: String,
+    pub(super) database_limits: Option<String>,
     pub(super) archive: Archive,
     /// The contents of the file with the settings of S3.
     pub(super) archive_env: Option<String>,
@@ -35,6 +37,15 @@ pub(super) fn memory_limit(text: &str) -> Result<String, String> {
         1..MEMORY_LIMIT_BYTES_MIN => Err("expected at least 1mb, with a unit, such as 4gb".to_owned()),
         _ => Ok(text.split_whitespace().collect()),
     }
+}
+
+/// Reads the limits of databases; for clap. It keeps the units, for the configuration file.
+pub(super) fn database_limits(text: &str) -> Result<String, String> {
+    let limits = first_settings::database_limits(text).map_err(|error| error.to_string())?;
+    if limits.all().iter().filter_map(|limit| limit.bytes).any(|bytes| bytes < MEMORY_LIMIT_BYTES_MIN) {
+        return Err("expected limits of at least 1mb, with a unit, such as 1=256mb".to_owned());
+    }
+    Ok(text.trim().to_owned())
 }
 
 /// Reads the address of an archive, or `none`; for clap.
@@ -92,7 +103,7 @@ pub(super) fn complete(args: &InitArgs) -> Result<Answers, InitError> {
         let parse = |text: &str| if text.is_empty() { Ok(None) } else { Host::parse(text).map(Some) };
         load_balancer = ask("Host of the load balancer (empty if there is none, or one beside each client)", parse)?;
     }
-    Ok(Answers { memory_limit, archive, archive_env, load_balancer })
+    Ok(Answers { memory_limit, database_limits: args.maxmemory_databases.clone(), archive, archive_env, load_balancer })
 }
 
 /// The variables of S3 in a file, as the file of a node has them.

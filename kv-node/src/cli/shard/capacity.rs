@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use indicatif::HumanBytes;
 use kv_node_resp::{Frame, FrameExt};
+use kv_server::unstable::status::shard::ShardStatus;
 use kv_store::unstable::SLOTS_COUNT;
 
 use super::plan::Move;
@@ -70,9 +71,10 @@ impl Sizes {
 impl Memory {
     /// `None` if the shard has no limit.
     fn of(fleet: &mut Fleet<'_>, shard: u64, access: &Access) -> Result<Option<Memory>, ShardError> {
-        let used_bytes = fleet.await_status(shard)?.memory_bytes;
+        let ShardStatus { memory_bytes: used_bytes, database_limit_bytes, .. } = fleet.await_status(shard)?;
         let status = ask(addresses::choose(&fleet.address_list(shard), access), access)?;
-        Ok(status.memory.limit_bytes.map(|limit_bytes| Memory { used_bytes, limit_bytes }))
+        let limit_bytes = status.memory.limit_bytes.into_iter().chain(database_limit_bytes).min();
+        Ok(limit_bytes.map(|limit_bytes| Memory { used_bytes, limit_bytes }))
     }
 }
 

@@ -42,6 +42,7 @@ DETAILS = {
     "memory": ["2Gi", "512Mi"],
     "maxmemory": ["", 0, "100mb"],
     "maxmemoryPolicy": ["noeviction", "allkeys-lru"],
+    "maxmemoryDatabases": ["", "1=64mb:allkeys-lru,2=1gb"],
     "storage": [{}, {"size": "100Gi", "className": "fast"}],
     "resources": [{}, {"limits": {"cpu": 2}}],
     "image": [{}, {"tag": "1.0", "pullSecrets": ["given"]}, {"digest": "sha256:" + "0" * 64}],

@@ -2,6 +2,7 @@
 
 use kv_repl::BoxError;
 use kv_store::unstable::description::{Extent, describe};
+use kv_store::unstable::memory::SPACE_LIMITS_SETTING;
 use kv_store::unstable::{LEVEL_FLOOR, Slots, slot_of};
 use kv_store::{Index, Op, Outcome, ReadView, Store};
 
@@ -12,7 +13,9 @@ pub(super) fn replace_keys(store: &mut Store, last: Index, slots: &Slots, from: 
     let mut run = |op: Op<'_>| apply(store, last, op);
 
     // The shard may have filled the room of these keys since they left.
+    let name = SPACE_LIMITS_SETTING.as_bytes();
     run(Op::SetMemoryLimit { bytes: None })?;
+    run(Op::SetSetting { name, value: None, is_rule: false })?;
 
     // A move that was copying or deleting the keys has left some of them.
     for (key, _) in before.stored_range(b"", None).filter(|(key, _)| slots.contains(slot_of(key))) {
@@ -24,6 +27,7 @@ pub(super) fn replace_keys(store: &mut Store, last: Index, slots: &Slots, from: 
         })?;
     }
 
+    run(Op::SetSetting { name, value: before.setting(name).map(|value| &value[..]), is_rule: false })?;
     run(Op::SetMemoryLimit { bytes: before.memory_limit_bytes() })
 }
 
