@@ -166,6 +166,11 @@ impl Machine {
     fn apply_uncertain(&mut self, index: Index, stamp_ms: u64, command: &[u8], if_unchanged: &[u8]) -> Outcome {
         let mut without = self.store.fork();
         let mut with = self.store.fork();
+        // A fork records no evictions until it is asked for them.
+        if self.writes.is_some() {
+            without.take_evictions();
+            with.take_evictions();
+        }
         let refused = without.apply(index, stamp_ms, command);
         let applied = with.apply(index, stamp_ms, if_unchanged);
         let is_skipped = self.hints.skipped.contains(&index);
@@ -216,11 +221,11 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, index: Index, stamp_ms: u64, command: &Bytes) -> Outcome {
         let parts = self.store.parts_of(command);
-        let expected = self.writes.is_some().then(|| Expected::of(&self.store, ops_of(command, parts.as_ref())));
+        let expected = self.writes.is_some().then(|| Expected::of(&mut self.store, ops_of(command, parts.as_ref())));
         let outcome = self.execute(index, stamp_ms, command, parts.as_ref());
         if let Some((writes, expected)) = self.writes.as_mut().zip(expected) {
             writes.retain(|write| write.at.index == index);
-            writes.extend(expected.writes(&self.store, index));
+            writes.extend(expected.writes(&mut self.store, index));
         }
         outcome
     }

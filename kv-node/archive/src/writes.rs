@@ -1,7 +1,9 @@
 //! What the entries of an archive have changed, as a replay finds it. Writes that had no effect,
 //! such as a retry or a transaction whose condition failed, are not among them.
 
-use kv_store::unstable::{Effect, OpExt, StoreExt};
+use std::collections::HashSet;
+
+use kv_store::unstable::{Effect, OpExt, StoreExt, end_ms};
 use kv_store::{Index, Op, Space, Store};
 
 use super::Point;
@@ -15,6 +17,8 @@ pub struct Write {
     pub database: Option<Space>,
     /// `None` for all keys of the database.
     pub key: Option<Vec<u8>>,
+    /// When a written key is to expire. No entry says that it has.
+    pub expires_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +28,8 @@ pub enum WriteKind {
     Write,
     /// A key was deleted, renamed or emptied
     Delete,
+    /// A key was evicted at a memory limit
+    Evict,
     /// FLUSHDB or FLUSHALL
     Flush,
     /// SWAPDB
@@ -35,6 +41,7 @@ impl WriteKind {
         match self {
             WriteKind::Write => "write",
             WriteKind::Delete => "delete",
+            WriteKind::Evict => "evict",
             WriteKind::Flush => "flush",
             WriteKind::Swap => "swap",
         }
@@ -51,11 +58,13 @@ pub(super) struct Expected<'a> {
 type Mark = (kv_store::Version, Option<u64>);
 
 fn mark(store: &Store, space: Space, key: &[u8]) -> Option<Mark> {
-    store.get_in(space, key).map(|stored| (stored.version, stored.deadline_ms))
+    store.get_in(space, key).map(|stored| (stored.version, end_ms(&stored)))
 }
 
 impl<'a> Expected<'a> {
-    pub(super) fn of(store: &Store, ops: impl Iterator<Item = Op<'a>>) -> Expected<'a> {
+    pub(super) fn of(store: &mut Store, ops: impl Iterator<Item = Op<'a>>) -> Expected<'a> {
+        // This starts the recording.
+        store.take_evictions();
         let mut effects = Vec::new();
         for op in ops {
             op.for_each_effect(&mut |effect| match effect {
@@ -68,27 +77,36 @@ impl<'a> Expected<'a> {
     }
 
     /// What has happened of it, now that the entry is applied.
-    pub(super) fn writes(self, store: &Store, index: Index) -> Vec<Write> {
+    pub(super) fn writes(self, store: &mut Store, index: Index) -> Vec<Write> {
         let at = Point { index, clock_ms: store.now_ms() };
         let mut writes = Vec::new();
         if store.changes_count() == self.changes_count {
             return writes;
         }
-        let mut add = |kind, database, key: Option<&[u8]>| {
-            writes.push(Write { at, kind, database, key: key.map(<[u8]>::to_vec) });
+        let mut add = |kind, database, key: Option<&[u8]>, expires_ms| {
+            writes.push(Write { at, kind, database, key: key.map(<[u8]>::to_vec), expires_ms });
         };
+
+        // A write that makes room names none of its victims.
+        let evictions = store.take_evictions();
+        let evicted: HashSet<(Space, &[u8])> = evictions.iter().map(|(space, key)| (*space, &key[..])).collect();
         for (effect, before) in self.effects {
             match effect {
-                Effect::Key(space, key, _) => match mark(store, space, key) {
-                    after if after == before => {}
-                    Some(_) => add(WriteKind::Write, Some(space), Some(key)),
-                    None => add(WriteKind::Delete, Some(space), Some(key)),
+                Effect::Key(space, key, _) => match (before, mark(store, space, key)) {
+                    (_, after) if after == before => {}
+                    (_, Some((_, expires_ms))) => add(WriteKind::Write, Some(space), Some(key), expires_ms),
+                    (Some((_, Some(expired_ms))), None) if expired_ms <= store.clock_ms() => {}
+                    (_, None) if evicted.contains(&(space, key)) => {}
+                    (_, None) => add(WriteKind::Delete, Some(space), Some(key), None),
                 },
-                Effect::Range(space, ..) => add(WriteKind::Flush, Some(space), None),
-                Effect::AllSpaces => add(WriteKind::Flush, None, None),
-                Effect::Swap(a, b) => [a, b].into_iter().for_each(|space| add(WriteKind::Swap, Some(space), None)),
+                Effect::Range(space, ..) => add(WriteKind::Flush, Some(space), None, None),
+                Effect::AllSpaces => add(WriteKind::Flush, None, None, None),
+                Effect::Swap(a, b) => [a, b].into_iter().for_each(|one| add(WriteKind::Swap, Some(one), None, None)),
                 Effect::Message => {}
             }
+        }
+        for (space, key) in &evictions {
+            add(WriteKind::Evict, Some(*space), Some(key), None);
         }
         writes.dedup();
         writes

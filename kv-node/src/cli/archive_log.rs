@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use clap::Args;
 use kv_node_archive::{Address, History, HistoryId, Reader, Write, WriteKind};
 use kv_node_util::glob;
+use kv_node_util::text::show_key;
 use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
 use serde_json::json;
@@ -137,14 +138,15 @@ fn undo_command(restore: &str, write: &Write) -> Option<String> {
     Some(format!("{restore} --to-index {} --database {database}", write.at.index.get() - 1))
 }
 
-fn line(Write { at, kind, database, key }: &Write, undo: Option<String>) -> String {
+fn line(Write { at, kind, database, key, expires_ms }: &Write, undo: Option<String>) -> String {
     let database = database.map_or_else(|| "all databases".to_owned(), |database| format!("db{database}"));
-    let key = key.as_ref().map(|key| format!("  {}", key.escape_ascii())).unwrap_or_default();
+    let key = key.as_ref().map(|key| format!("  {}", show_key(key))).unwrap_or_default();
+    let expiry = expires_ms.map(|ms| format!("  expires {}", Utc(ms))).unwrap_or_default();
     let undo = undo.map(|command| format!("\n    undo: {command}")).unwrap_or_default();
-    format!("{}  {}  {:6}  {database}{key}{undo}", at.index, Utc(at.clock_ms), kind.name())
+    format!("{}  {}  {:6}  {database}{key}{expiry}{undo}", at.index, Utc(at.clock_ms), kind.name())
 }
 
-fn to_json(Write { at, kind, database, key }: &Write, undo: Option<String>) -> String {
+fn to_json(Write { at, kind, database, key, expires_ms }: &Write, undo: Option<String>) -> String {
     let mut write = json!({
         "index": at.index.get(),
         "clock_ms": at.clock_ms,
@@ -152,6 +154,9 @@ fn to_json(Write { at, kind, database, key }: &Write, undo: Option<String>) -> S
         "database": database.map(|database| database.get()),
         "key": key.as_deref().map(String::from_utf8_lossy),
     });
+    if let Some(expires_ms) = *expires_ms {
+        write["expires_ms"] = expires_ms.into();
+    }
     if let Some(command) = undo {
         write["undo"] = command.into();
     }

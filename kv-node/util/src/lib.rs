@@ -15,6 +15,7 @@ pub mod memory;
 pub mod mount;
 pub mod system;
 pub mod test_times;
+pub mod text;
 pub mod units;
 pub mod utc;
 

@@ -60,6 +60,36 @@ fn start(archive: &str) -> Cluster {
     cluster
 }
 
+/// The leader chooses the first victim. The others go within a write, which has used up the margin.
+#[test]
+fn the_listing_tells_why_a_key_is_gone() {
+    let place = tempfile::tempdir().expect("temporary directory");
+    let archive = place.path().to_str().expect("a plain path");
+    let cluster = start(archive);
+    let mut client = cluster.client(1);
+    run(&mut client, &["SET deleted v", "DEL deleted", "SET brief v PXAT 4000000000000", "SELECT 1", "SET chosen v"]);
+    run(&mut client, &["CONFIG SET maxmemory-databases 1=1:allkeys-lru"]);
+    eventually("the eviction", || call(&mut client, "DBSIZE").ok().filter(|count| *count == Reply::Int(0)).ok_or("no"));
+    run(&mut client, &["MULTI", "SETRANGE a 15000000 v", "SETRANGE b 15000000 v", "SETRANGE c 15000000 v", "EXEC"]);
+    eventually("the eviction", || call(&mut client, "DBSIZE").ok().filter(|count| *count == Reply::Int(0)).ok_or("no"));
+    archived(&cluster, &[1], &state(&cluster, 1)["index"]);
+
+    let listed = command(&["backup", "log", archive], &[]).output().expect("it runs");
+    let listed = String::from_utf8(listed.stdout).expect("a text");
+    let last = |key: &str| {
+        let mut changes = listed.lines().filter_map(|line| Some(line.split_once(" UTC  ")?.1));
+        changes.rfind(|change| change.split_whitespace().nth(2) == Some(key)).unwrap_or_else(|| panic!("{listed}"))
+    };
+    assert_eq!(last("deleted"), "delete  db0  deleted");
+    assert!(last("brief").starts_with("write   db0  brief  expires 2096-10-02 07:06:40"), "{listed}");
+    for key in ["chosen", "a", "b", "c"] {
+        assert_eq!(last(key), format!("evict   db1  {key}"));
+    }
+
+    let state = crate::data::archive::restore(archive, &cluster.dir(2), &[], &[]);
+    assert!(state.to_string().contains("1=1:allkeys-lru"), "a restore keeps the limits: {state}");
+}
+
 #[test]
 fn keys_of_a_prefix_come_back_from_before_a_flushall() {
     let place = tempfile::tempdir().expect("temporary directory");
