@@ -11,3 +11,4 @@ mod init;
 pub(crate) mod manual;
 mod operator;
 mod settings;
+mod usage;

@@ -45,6 +45,7 @@ mod spellings;
 mod start_empty;
 mod status;
 mod upgrade;
+mod usage;
 mod verify;
 
 pub use crate::system::configure_allocator;
@@ -132,6 +133,8 @@ enum Command {
     /// Check that all nodes hold the same data. If they do not, the command lists the keys that
     /// differ.
     Verify(verify::VerifyArgs),
+    /// Show which prefixes and keys take the memory. It reads a running cluster or a backup.
+    Usage(usage::UsageArgs),
     /// Generate a CA and TLS certificates.
     Cert(cert::CertArgs),
     /// Generate a cluster key. It protects the traffic between the nodes.
@@ -199,6 +202,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::SkipEntry(args) => skip_entry::run(&args),
         Command::ResetAdmin(args) => reset_admin::run(&args),
         Command::Verify(args) => verify::run(&args),
+        Command::Usage(args) => usage::run(&args),
         Command::Cert(args) => cert::run(&args),
         Command::Keygen(args) => keygen::run(&args),
         Command::Completions(args) => completions::run(&args),

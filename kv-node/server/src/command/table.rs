@@ -10,7 +10,7 @@ use super::collection::{blocking, field_expiry, hash, list, set, sorted_algebra,
 use super::connection::{self, client};
 use super::generic::{dump, expiry, keyspace, migrate, object, restore, sort};
 use super::kv::{
-    accept_rollback, admin, attach, backup, declare_successor, import, members, rehash, skip, start_empty, watch,
+    accept_rollback, admin, attach, backup, declare_successor, import, members, rehash, skip, start_empty, usage, watch,
 };
 use super::server::{acl, command_info, config, info, process, replicas, saving, sentinel, slow, sync};
 use super::string::{self, bitfield, bits, conditional, lcs, numbers, put};
@@ -107,6 +107,7 @@ static FAMILIES: &[&[Command]] = &[
     super::kv::shards::COMMANDS,
     skip::COMMANDS,
     rehash::COMMANDS,
+    usage::COMMANDS,
     start_empty::COMMANDS,
     accept_rollback::COMMANDS,
     declare_successor::COMMANDS,

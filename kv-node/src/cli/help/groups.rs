@@ -4,7 +4,7 @@
 pub(super) const COMMANDS: &[(&str, &str)] = &[
     ("set up and run nodes", "cluster init serve proxy config doctor"),
     ("generate secrets", "keygen cert"),
-    ("inspect a cluster", "status health verify bench"),
+    ("inspect a cluster", "status health verify usage bench"),
     ("change a cluster", "member leader shard upgrade rehash"),
     ("back up and move data", "backup restore import"),
     ("repair a cluster", "recover declare-successor skip-entry reset-admin"),

@@ -12,7 +12,7 @@ const TEMPORARY: [&str; 8] =
     ["MOVED", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "UNKNOWN", "NOMASTERLINK", "MASTERDOWN", "BUSY"];
 
 #[derive(Debug, Error)]
-pub(super) enum Error {
+pub(in crate::cli) enum Error {
     /// A server cannot be reached, or is not ready.
     #[error("{0}")]
     Temporary(String),

@@ -38,6 +38,8 @@ mod target;
 mod users;
 mod verified;
 
+pub(super) use self::source::databases_in_use;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -265,7 +265,7 @@ pub(super) fn call_if_offered(client: &mut Client, request: &[&str]) -> Result<O
 }
 
 /// The databases of a server that have keys, and how many.
-pub(super) fn databases_in_use(client: &mut Client) -> Result<Vec<(u64, u64)>, Error> {
+pub(in crate::cli) fn databases_in_use(client: &mut Client) -> Result<Vec<(u64, u64)>, Error> {
     let parse = |(name, value): (String, String)| {
         let keys_count = value.strip_prefix("keys=")?.split(',').next()?.parse().ok()?;
         Some((name.strip_prefix("db")?.parse().ok()?, keys_count))

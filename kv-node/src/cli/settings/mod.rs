@@ -371,6 +371,7 @@ mod tests {
             "status",
             "health",
             "verify",
+            "usage",
             "bench",
             "upgrade",
             "rehash",

@@ -11,4 +11,5 @@ pub(super) mod rehash;
 pub(super) mod shards;
 pub(super) mod skip;
 pub(super) mod start_empty;
+pub(super) mod usage;
 pub(super) mod watch;
