@@ -11,6 +11,11 @@ fn the_recipes_get_the_replies_that_they_show() {
 }
 
 #[test]
+fn the_guide_to_caches_gets_the_reply_that_it_shows() {
+    check_replies("cache.md", ["A cache beside sessions, locks and queues"]);
+}
+
+#[test]
 fn the_example_of_json_gets_the_replies_that_it_shows() {
     check_replies("json.md", ["Example"]);
 }
