@@ -33,6 +33,7 @@ const STARTED: &[(&str, &[&str])] = &[
             "kv-node/server/src/command/kv/backup.rs",
             "kv-node/server/src/command/server/saving.rs",
             "kv-node/server/src/users/reset.rs",
+            "kv-node/src/cli/usage/mod.rs",
             "kv-node/server/src/export/pieces.rs",
             "kv-node/server/src/shards/moves/transfer.rs",
             "kv-node/server/src/shards/search.rs",

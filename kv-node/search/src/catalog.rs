@@ -9,7 +9,8 @@
 
 use bytes::Bytes;
 use kv_store::memory::KEY_OVERHEAD_BYTES;
-use kv_store::unstable::Reservation;
+use kv_store::unstable::memory::SpaceLimits;
+use kv_store::unstable::{ReadViewExt, Reservation};
 use kv_store::{ReadView, Space, end_of_prefix};
 
 use crate::definition::Definition;
@@ -27,6 +28,10 @@ const PREFIXES_COUNT_MAX: usize = 4096;
 const TOO_LARGE: SearchError = SearchError::Limit(
     "ERR the index exceeds a limit: 1 KiB for its name, 1 MiB for its definition, and 16 MiB and 4,096 prefixes for all \
      definitions",
+);
+const NO_ROOM_IN_DATABASE: SearchError = SearchError::Limit(
+    "OOM the index does not fit into the limit of database 0: raise that, or give the index a narrower PREFIX or fewer \
+     fields",
 );
 const NO_ROOM: SearchError = SearchError::Limit(
     "OOM the index does not fit into 'maxmemory': raise that limit, or give the index a narrower PREFIX or fewer fields",
@@ -114,8 +119,12 @@ pub fn encode(state: &ReadView, definition: &Definition) -> Result<Vec<u8>> {
     let memory_of =
         |value: &[u8]| key_bytes + value.len() as u64 + KEY_OVERHEAD_BYTES + reserved_bytes_of(value, state);
     let more_bytes = memory_of(&value).saturating_sub(replaced.map_or(0, memory_of));
-    let exceeds = |limit| more_bytes > 0 && state.memory_bytes() + more_bytes > limit;
-    if state.memory_limit_bytes().is_some_and(exceeds) { Err(NO_ROOM) } else { Ok(value) }
+    let exceeds =
+        |used: u64, limit: Option<u64>| more_bytes > 0 && limit.is_some_and(|limit| used + more_bytes > limit);
+    if exceeds(state.memory_bytes_in(Space::ZERO), SpaceLimits::stored_in(state).bytes_of(Space::ZERO)) {
+        return Err(NO_ROOM_IN_DATABASE);
+    }
+    if exceeds(state.memory_bytes(), state.memory_limit_bytes()) { Err(NO_ROOM) } else { Ok(value) }
 }
 
 pub(crate) fn decode(value: &[u8]) -> Option<Vec<Bytes>> {

@@ -44,6 +44,7 @@ impl Outcome {
             }
             Outcome::WrongType => "; the key holds a value of another type, or the part of its document does",
             Outcome::OutOfMemory => "; the store is at its memory limit: delete keys, or raise the limit",
+            Outcome::SpaceFull(_) => "; the database is at its own memory limit: delete keys, or raise that limit",
             Outcome::NoSource => {
                 "; a key or a part of a document is absent, an element is missing, or a requirement does not hold"
             }

@@ -13,6 +13,7 @@ use std::fmt;
 use thiserror::Error;
 
 use super::eviction::EvictionPolicy;
+use super::read_view::ReadView;
 use super::store::Store;
 use crate::base::levels::SPACE_LIMITS_SINCE;
 use crate::base::space::Space;
@@ -61,15 +62,18 @@ impl SpaceLimits {
     /// Those in force in a store.
     #[inline]
     pub fn of(store: &Store) -> &SpaceLimits {
-        match &store.settings {
-            Some(settings) if store.level() >= SPACE_LIMITS_SINCE => &settings.space_limits,
-            _ => &NONE,
-        }
+        if store.level() >= SPACE_LIMITS_SINCE { SpaceLimits::stored_in(store) } else { &NONE }
+    }
+
+    /// Those that a state has, whatever its level is.
+    #[inline]
+    pub fn stored_in(state: &ReadView) -> &SpaceLimits {
+        state.settings.as_ref().map_or(&NONE, |settings| &settings.space_limits)
     }
 
     /// Whether a store has some that its level does not put in force, as after a restore.
     pub fn are_waiting(store: &Store) -> bool {
-        store.level() < SPACE_LIMITS_SINCE && store.setting(SPACE_LIMITS_SETTING.as_bytes()).is_some()
+        store.level() < SPACE_LIMITS_SINCE && !SpaceLimits::stored_in(store).all().is_empty()
     }
 
     /// Reads them as they are stored.

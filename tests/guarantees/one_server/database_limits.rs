@@ -137,6 +137,12 @@ fn config_changes_the_limits_and_guards_the_policy_of_the_cluster() {
     assert_eq!(["keys", "hits", "misses"].map(|name| figure(client, 1, name)), [1, 2, 3]);
     assert_eq!(last(client, "SELECT 0; CONFIG GET maxmemory-policy"), r#"*[$"maxmemory-policy", $"noeviction"]"#);
 
+    // With the list in the same command, the policy is the cluster's.
+    let both = "SELECT 1; CONFIG SET maxmemory-databases 0=100,1=allkeys-lfu,2=1gb maxmemory-policy volatile-ttl";
+    assert_eq!(last(client, both), "+OK");
+    assert_eq!(last(client, "SELECT 0; CONFIG GET maxmemory-policy"), r#"*[$"maxmemory-policy", $"volatile-ttl"]"#);
+    assert!(last(client, "FT.CREATE docs SCHEMA title TEXT").contains("the limit of database 0"));
+
     client.ask_all(&several("SELECT 2; SET brief v PX 1"));
     eventually("the expiry", || Some(figure(client, 2, "expired_keys")).filter(|count| *count == 1).ok_or("not yet"));
     assert!(!client.call(&["CONFIG", "SET", "maxmemory-databases", ""]).is_error());

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_node_util::Backoff;
-use kv_store::ReadView;
 use kv_store::unstable::Excerpt;
+use kv_store::unstable::memory::SpaceLimits;
+use kv_store::{ReadView, Space};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::postings::Id;
@@ -197,7 +198,7 @@ impl Builder {
         }
 
         let target = self.shared.definition.excerpt(state);
-        let is_limited = state.memory_limit_bytes().is_some();
+        let is_limited = state.memory_limit_bytes().or(SpaceLimits::stored_in(state).bytes_of(Space::ZERO)).is_some();
         let reserved_bytes = catalog::reserved_bytes_of(&self.stored, state) as usize;
         let document_bytes_max = if is_limited { DOCUMENT_BYTES_MAX } else { document_bytes_max };
         let allowance =

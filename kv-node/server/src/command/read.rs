@@ -50,7 +50,7 @@ pub(crate) struct CountedView<'a> {
     pub(crate) waited: Duration,
     uses: &'a Uses,
     lookups: &'a Lookups,
-    /// Those in `space` that `lookups` lacks.
+    /// The hits and misses in `space` that `lookups` lacks.
     hits: Cell<Hits>,
 }
 

@@ -142,7 +142,7 @@ impl Target {
         if evicts && memory_bytes.is_some() {
             return Err(Error::fatal(
                 "the cluster may evict keys during the import; nothing was written. Run CONFIG SET maxmemory-policy \
-                 noeviction first, and restore the policy afterwards",
+                 noeviction first, in a database without a policy of its own, and restore the policy afterwards",
             ));
         }
         let may_evict = |limit: &&SpaceLimit| {

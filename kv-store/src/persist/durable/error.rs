@@ -192,7 +192,9 @@ impl From<Outcome> for DurableError {
     fn from(outcome: Outcome) -> Self {
         match outcome {
             Outcome::OutOfMemory | Outcome::SpaceFull(_) => DurableError::OutOfMemory,
-            Outcome::Failed { outcome, .. } if *outcome == Outcome::OutOfMemory => DurableError::OutOfMemory,
+            Outcome::Failed { outcome, .. } if matches!(*outcome, Outcome::OutOfMemory | Outcome::SpaceFull(_)) => {
+                DurableError::OutOfMemory
+            }
             refused => DurableError::Refused(refused),
         }
     }

@@ -30,7 +30,7 @@ use crate::node::client::Client;
 use crate::node::options::{MessageLimit, split_address};
 use crate::pubsub::notifications::{Classes, LETTERS};
 use crate::replication::errors::reply_to_write;
-use crate::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
+use crate::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX, in_safe_order};
 use crate::users::protection::{self, yes_or_no};
 
 const CONFIG: Command = Command {
@@ -143,7 +143,7 @@ enum NewSetting {
     MemoryLimit(Option<u64>),
     Formula(MemoryFormula),
     Policy(EvictionPolicy),
-    DatabaseLimits(SpaceLimits),
+    DatabaseLimits(String),
     ProtectedMode(bool),
     Notifications(String),
     /// With 0, the setting of this name has its default.
@@ -273,9 +273,9 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     }
     let mut live = Vec::with_capacity(pairs.len());
     let mut message_limit = None;
-    let mut database_limits = None;
     let mut ops = Vec::new();
-    let has_protected_mode = pairs.iter().any(|[name, _]| name.eq_ignore_ascii_case(protection::SETTING.as_bytes()));
+    let has = |wanted: &str| pairs.iter().any(|[name, _]| name.eq_ignore_ascii_case(wanted.as_bytes()));
+    let has_protected_mode = has(protection::SETTING);
     // The op cannot stand there, but naming the present policy or timeout is no error.
     let allows_no_policy = client.in_transaction_or_script || has_protected_mode;
     for (position, [name, value]) in pairs.iter().enumerate() {
@@ -284,6 +284,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         }
         match change(client, name, value)? {
             NewSetting::None => {}
+            NewSetting::Policy(policy) if !has(DATABASE_LIMITS) && is_policy_of_database(client, name, policy)? => {}
             NewSetting::Policy(policy) if allows_no_policy && policy == client.node.eviction.policy() => {}
             NewSetting::Timeout(IDLE_TIMEOUT, 0)
                 if allows_no_policy && client.node.replication.idle_time_max().is_none() => {}
@@ -294,12 +295,14 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
                 let value = Some(formula.name().as_bytes());
                 ops.push(Op::SetSetting { name: MEMORY_FORMULA_SETTING, value, is_rule: false }.encode()?);
             }
-            // First, so that a new limit never evicts by the old policy.
             NewSetting::Policy(policy) => {
                 let value = Some(policy.name().as_bytes()).filter(|_| policy != EvictionPolicy::NoEviction);
-                ops.insert(0, Op::SetSetting { name: EVICTION_SETTING, value, is_rule: false }.encode()?);
+                ops.push(Op::SetSetting { name: EVICTION_SETTING, value, is_rule: false }.encode()?);
             }
-            NewSetting::DatabaseLimits(limits) => database_limits = Some(limits),
+            NewSetting::DatabaseLimits(limits) => {
+                let value = Some(limits.as_bytes()).filter(|limits| !limits.is_empty());
+                ops.push(Op::SetSetting { name: DATABASE_LIMITS.as_bytes(), value, is_rule: false }.encode()?);
+            }
             NewSetting::ProtectedMode(is_on) => ops.push(protection::op(is_on).encode()?),
             NewSetting::Timeout(name, time) => {
                 let text = time.to_string();
@@ -311,19 +314,28 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
                 ops.push(Op::SetSetting { name: NOTICES_SETTING, value, is_rule: false }.encode()?);
             }
         }
-        if has_protected_mode && ops.len() + usize::from(database_limits.is_some()) > 1 {
+        if has_protected_mode && ops.len() > 1 {
             let other =
                 if pairs[0][0].eq_ignore_ascii_case(protection::SETTING.as_bytes()) { name } else { &pairs[0][0] };
             let other = quote(other, 128).to_lowercase();
             return Err(refused(name, &format!("{other} and protected-mode must be set in separate commands")));
         }
     }
-    if let Some(limits) = database_limits {
-        add_database_limits(&mut ops, &limits)?;
-    }
     if client.in_transaction_or_script && !ops.is_empty() {
         return Err(CommandError::other("ERR CONFIG SET of a replicated setting is not allowed inside a transaction"));
     }
+    store(client, &ops, live, message_limit)
+}
+
+/// Applies the ops of replicated settings. If they succeed, it changes those of this node too.
+fn store(
+    client: &Client,
+    ops: &[Vec<u8>],
+    live: Vec<(&'static Live, i64)>,
+    message_limit: Option<MessageLimit>,
+) -> Result<Action, CommandError> {
+    let ops = in_safe_order(ops.iter().map(|op| Op::decode(op)).collect::<Result<_, _>>()?);
+    let ops: Vec<Vec<u8>> = ops.iter().map(Op::encode).collect::<Result<_, _>>()?;
     let node = Arc::clone(&client.node);
     let rules = Arc::clone(&client.rules);
     let finish = move |node: &Node, outcome| {
@@ -350,18 +362,6 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     }
 }
 
-/// The settings change one after the other, and no state between them may evict what neither the
-/// old nor the new ones do.
-fn add_database_limits(ops: &mut Vec<Vec<u8>>, limits: &SpaceLimits) -> Result<(), CommandError> {
-    let text = limits.to_string();
-    let value = Some(text.as_bytes()).filter(|text| !text.is_empty());
-    let op = Op::SetSetting { name: DATABASE_LIMITS.as_bytes(), value, is_rule: false }.encode()?;
-
-    let ends_eviction = Op::SetSetting { name: EVICTION_SETTING, value: None, is_rule: false }.encode()?;
-    ops.insert(usize::from(ops.first() == Some(&ends_eviction)), op);
-    Ok(())
-}
-
 fn parse_limits(value: &[u8]) -> Result<SpaceLimits, SpaceLimitsError> {
     SpaceLimits::parse(&String::from_utf8_lossy(value), parse_bytes)
 }
@@ -371,19 +371,21 @@ fn change_database_limits(node: &Node, name: &[u8], value: &[u8]) -> Result<NewS
     if let Some(limit) = limits.all().last().filter(|limit| limit.space.get() >= node.databases_count()) {
         return Err(refused(name, &format!("this cluster has no database {}", limit.space)));
     }
-    match node.replication.is_upgraded() {
-        true => Ok(NewSetting::DatabaseLimits(limits)),
+    match node.replication.is_upgraded() && node.shards.as_ref().is_none_or(|shards| shards.are_others_upgraded()) {
+        true => Ok(NewSetting::DatabaseLimits(limits.to_string())),
         false if limits.all().is_empty() => Ok(NewSetting::None),
         false => Err(refused(name, "all nodes must be upgraded first")),
     }
 }
 
-/// `CONFIG GET` shows the policy of the selected database. A program that writes it back, or that
-/// means to change its cache, must not let the cluster evict the keys of all other databases.
-fn change_policy(client: &Client, name: &[u8], policy: EvictionPolicy) -> Result<NewSetting, CommandError> {
+/// Whether the selected database has this policy of its own, and an error if it has another one.
+///
+/// `CONFIG GET` shows that policy. A program that writes it back, or that means to change its
+/// cache, must not let the cluster evict the keys of all other databases.
+fn is_policy_of_database(client: &Client, name: &[u8], policy: EvictionPolicy) -> Result<bool, CommandError> {
     match client.node.eviction.database_limits().policy_of(client.database) {
-        None => Ok(NewSetting::Policy(policy)),
-        Some(own) if own == policy => Ok(NewSetting::None),
+        None => Ok(false),
+        Some(own) if own == policy => Ok(true),
         Some(_) => Err(refused(
             name,
             &format!(
@@ -412,7 +414,7 @@ fn change(client: &Client, name: &[u8], value: &[u8]) -> Result<NewSetting, Comm
     if name.eq_ignore_ascii_case(POLICY.as_bytes()) {
         let names: Vec<_> = EvictionPolicy::ALL.iter().map(|policy| policy.name()).collect();
         let invalid = || refused(name, &format!("argument(s) must be one of the following: {}", names.join(", ")));
-        return change_policy(client, name, EvictionPolicy::of_name(value).ok_or_else(invalid)?);
+        return EvictionPolicy::of_name(value).map(NewSetting::Policy).ok_or_else(invalid);
     }
     if name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) {
         let invalid = || refused(name, &format!("Invalid event class character. Use '{LETTERS}'."));

@@ -214,7 +214,8 @@ fn configuration() {
     check(&["CONFIG GET APPENDONLY port"], "*4\r\n$10\r\nappendonly\r\n$3\r\nyes\r\n$4\r\nport\r\n$4\r\n7001\r\n");
     check(
         &["CONFIG GET maxmemory*"],
-        "*6\r\n$9\r\nmaxmemory\r\n$1\r\n0\r\n$17\r\nmaxmemory-formula\r\n$1\r\n1\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n",
+        "*8\r\n$9\r\nmaxmemory\r\n$1\r\n0\r\n$19\r\nmaxmemory-databases\r\n$0\r\n\r\n\
+         $17\r\nmaxmemory-formula\r\n$1\r\n1\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n",
     );
 }
 

@@ -16,7 +16,7 @@ use kv_node_resp::Frame;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::memory::EvictionPolicy;
 use kv_store::transactions::{Compare, Failure};
-use kv_store::unstable::memory::{Allowance, Margin};
+use kv_store::unstable::memory::{Allowance, Margin, SpaceLimits};
 use kv_store::unstable::{ReadViewExt, StoreExt};
 use kv_store::{Index, Op, OpError, Outcome, ReadView, Space, Store};
 
@@ -226,18 +226,19 @@ impl Tip {
         self.note_writes(draft);
         let memory = Memory::of(&self.state, draft.is_exempt());
         let case = Case { guard, depends_on_time: draft.depends_on_time(), memory };
-        let most_bytes = self.state.memory_ceiling_bytes().map(|bytes| bytes.max(self.state.memory_bytes()));
-        let allowance = Allowance::new(&self.state, most_bytes);
+        // As in apply, an entry that begins below the ceiling of a cache is not refused.
+        let used_bytes = self.state.memory_bytes();
+        let ceiling_bytes =
+            self.state.memory_ceiling_bytes().filter(|bytes| used_bytes > *bytes || !self.state.writes_evict());
+        let allowance = Allowance::new(&self.state, ceiling_bytes.map(|bytes| bytes.max(used_bytes)));
         let margin = Margin::of(&self.state);
         let evicted_count = self.state.evicted_count();
 
         let (form, commands) = self.add_in_first_form(draft, case)?;
         let growth_bytes = |space| if form == Form::Parts { self.growth_by_parts(draft, space) } else { 0 };
-        let full_cache = || margin?.debtors(&self.state).first().copied().map(Outcome::SpaceFull);
-        let refusal = match case.checks_memory() {
-            true => allowance.refusal_after(&self.state, growth_bytes).or_else(full_cache),
-            false => None,
-        };
+        let full_cache = || self.full_cache(margin?, draft, form).map(Outcome::SpaceFull);
+        let check = || allowance.refusal_after(&self.state, growth_bytes).or_else(full_cache);
+        let refusal = case.checks_memory().then(check).flatten();
         // The keys that an entry evicts depend on its index.
         let has_evicted = self.state.evicted_count() > evicted_count;
         self.is_spoiled |= form == Form::Parts || refusal.is_some() || has_evicted;
@@ -273,6 +274,21 @@ impl Tip {
             }
         }
         Err(last_refusal.expect("every plan tries the final values"))
+    }
+
+    /// A database that has overdrawn the margin with a job's writes, and cannot evict enough.
+    fn full_cache(&self, margin: Margin, draft: &Draft, form: Form) -> Option<Space> {
+        if form != Form::Parts {
+            return margin.debtors(&self.state).first().copied();
+        }
+        // Parts are not tried, and their keys may have no TTLs.
+        let may_lack_victims = |space: &Space| {
+            self.state.eviction_policy_of(*space).is_volatile()
+                && self.state.excess_bytes_in(*space) > 0
+                && draft.growth_bytes_in(*space) > 0
+        };
+        let mut spaces = SpaceLimits::of(&self.state).all().iter().map(|limit| limit.space);
+        spaces.find(may_lack_victims).filter(|_| margin.was_exceeded())
     }
 
     /// An estimate of what the parts of a job add to a database of the replicas, or to their state.

@@ -34,12 +34,16 @@ impl Round {
         for limit in SpaceLimits::of(store).all() {
             let own_bytes = store.excess_bytes_in(limit.space);
             if let Some(count) = victims_count(store, Victims::In(limit.space), own_bytes) {
-                wanted.push((Victims::In(limit.space), count));
+                wanted.push((Victims::In(limit.space), with_surplus(count)));
                 excess_bytes = excess_bytes.saturating_sub(own_bytes);
             }
         }
+        // A full database may need further rounds. Until then apply would evict the surplus of others.
+        let may_want_surplus = wanted.is_empty();
         for victims in Victims::OF_STORE {
-            wanted.extend(victims_count(store, victims, excess_bytes).map(|count| (victims, count)));
+            if let Some(count) = victims_count(store, victims, excess_bytes) {
+                wanted.push((victims, if may_want_surplus { with_surplus(count) } else { count }));
+            }
         }
         Round(wanted)
     }
@@ -64,8 +68,12 @@ impl Round {
     }
 }
 
-/// How many keys of average size make up the excess, and a quarter more for the writes that are
-/// under way. Apply stops at the limit. `None` if there is no excess, or no victim.
+/// A quarter more, for the writes that are under way. Apply stops at the limit.
+fn with_surplus(count: usize) -> usize {
+    (count + count / 4).min(KEYS_COUNT_MAX)
+}
+
+/// How many keys of average size make up the excess. `None` if there is no excess, or no victim.
 fn victims_count(store: &Store, victims: Victims, excess_bytes: u64) -> Option<usize> {
     if excess_bytes == 0 {
         return None;
@@ -78,7 +86,7 @@ fn victims_count(store: &Store, victims: Victims, excess_bytes: u64) -> Option<u
     }
 
     let needed = excess_bytes.div_ceil(bytes.checked_div(keys_count)? + KEY_OVERHEAD_BYTES);
-    Some((needed + needed / 4).min(KEYS_COUNT_MAX as u64) as usize)
+    Some(needed.min(KEYS_COUNT_MAX as u64) as usize)
 }
 
 fn is_ranked(policy: EvictionPolicy) -> bool {

@@ -31,7 +31,7 @@ use crate::node::calls;
 use crate::node::startup::given_options::{self, ClusterOption, Decision, Given, Values, record_in};
 use crate::pubsub::notifications::Classes;
 use crate::replication::first_values::{HOLD_TIME_MAX, setting, under_rules_of};
-use crate::replication::settings::SCRIPT_TIMEOUT;
+use crate::replication::settings::{SCRIPT_TIMEOUT, in_safe_order};
 use crate::shards::common::change::Change;
 use crate::users::protection::{self, yes_or_no};
 
@@ -149,7 +149,7 @@ async fn write(node: &Node, old_record: &Values, decision: &Decision) {
     let Some(replica) = node.backend.replica() else { return };
     let record = serde_json::to_string(&decision.record).expect("it has only strings");
     let edit = |option: ClusterOption| op_for(option, decision.edits.get(option.name())?);
-    let mut ops: Vec<Op<'_>> = ClusterOption::ALL.into_iter().filter_map(edit).collect();
+    let mut ops = in_safe_order(ClusterOption::ALL.into_iter().filter_map(edit).collect());
     ops.push(setting(given_options::RECORD, &record));
 
     let Ok(lock) = replica.lock_log(HOLD_TIME_MAX).await else { return };

@@ -49,7 +49,6 @@ pub enum ClusterOption {
 }
 
 impl ClusterOption {
-    /// The policies come before the limit, so that a new limit never evicts by an old policy.
     pub const ALL: [ClusterOption; 6] = [
         Self::DatabaseLimits,
         Self::Policy,

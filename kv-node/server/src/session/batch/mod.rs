@@ -51,7 +51,7 @@ use super::{HANGUP_TIME, order};
 use crate::clients::buffers::{Buffer, Share};
 use crate::command::Peer;
 use crate::command::common::CommonChange;
-use crate::command::spec::{Handling, Spec};
+use crate::command::spec::{Group, Handling, Spec};
 use crate::jobs::REPLIES_BYTES_MAX;
 use crate::monitor::slow::{Kind, working_time};
 use crate::node::Node;
@@ -312,8 +312,9 @@ impl<'a> Batch<'a> {
 
         let took = started.elapsed().saturating_sub(client.connection.activity.blocked_time.take());
         // `KV.WATCH` and the commands for operators work for long by design.
-        if request.command.is_some_and(|command| !command.name.starts_with("kv.")) {
-            client.log_if_slow(worked, request);
+        if let Some(command) = request.command.filter(|command| !command.name.starts_with("kv.")) {
+            // A search on shards is executed by other threads and nodes.
+            client.log_if_slow(if command.group == Group::Search { took } else { worked }, request);
         }
         self.records.count(&client.node, position + 1, took);
         client.connection.is_active_at(Instant::now());

@@ -112,8 +112,12 @@ impl Batch<'_> {
     fn log_slow_writes(&self, client: &Client, end: usize, written: &[WriteResult]) {
         let replica = client.node.backend.replica();
         let submitted = self.records.until(end).filter(|(record, _)| record.is_pending());
-        for ((_, request), result) in submitted.zip(written) {
-            if let Ok((_, entry)) = result {
+        for ((record, request), result) in submitted.zip(written) {
+            // A read of elements does its work when its answer is made.
+            let is_answered_later = matches!(&record.step, Some(Step::Read(read, _)) if !read.is_on_strings());
+            if let Ok((_, entry)) = result
+                && !is_answered_later
+            {
                 client.log_if_slow(replica.map(|replica| replica.apply_time(*entry)).unwrap_or_default(), request);
             }
         }
@@ -125,15 +129,17 @@ impl Batch<'_> {
         let bytes_max = self.memory.copied_bytes + REPLIES_BYTES_MAX;
         let end = self.records.end_of(|step| matches!(step, Step::Answer(..)));
 
-        for (record, _) in self.records.until_mut(end) {
+        for (record, request) in self.records.until_mut(end) {
             let Some(Step::Answer(reply, outcome, cost)) = record.step.take() else { continue };
             if cost > LOGGED_COST_MAX && self.memory.permit.is_none() {
                 self.memory.permit = Some(node.buffers.admit_read(cost >= LONG).await);
             }
 
             let lost = || Frame::Refused(Code::Unknown.because(REPLY_LOST).with(Effect::ReplyLost));
+            let mut stopwatch = node.slow.stopwatch();
             record.reply.frame =
                 if self.memory.copied_bytes <= node.options.request_bytes_max { reply(outcome) } else { lost() };
+            client.log_if_slow(stopwatch.lap(), request);
             self.memory.copied_bytes += record.reply.frame.owned_bytes();
             if self.memory.copied_bytes > bytes_max {
                 break;

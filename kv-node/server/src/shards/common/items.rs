@@ -22,7 +22,7 @@ use kv_store::{Op, PutManyCondition, ReadView, Space, end_of_prefix};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::node::startup::given_options;
-use crate::replication::settings::KEPT;
+use crate::replication::settings::{KEPT, in_safe_order};
 use crate::shards::calls::Failure;
 use crate::shards::directory;
 use crate::users::acl::{self, DEFAULT_USER, Lines, Users};
@@ -223,7 +223,12 @@ pub(super) fn storing_ops(own: &Items, taken: &Items) -> Vec<Bytes> {
             None => {}
         }
     }
-    settings.iter().filter_map(|op| op.encode().ok()).map(Bytes::from).chain(writing_ops(&keys)).collect()
+    in_safe_order(settings)
+        .iter()
+        .filter_map(|op| op.encode().ok())
+        .map(Bytes::from)
+        .chain(writing_ops(&keys))
+        .collect()
 }
 
 /// The ops that write or delete keys of the system space, also at the memory limit. That is one op

@@ -22,7 +22,7 @@ use kv_node_archive::{Reader, Target, summarize};
 use kv_node_util::utc::Utc;
 use kv_repl::BoxError;
 use kv_store::unstable::Slots;
-use kv_store::unstable::memory::{SPACE_LIMITS_SETTING, SpaceLimits};
+use kv_store::unstable::memory::SpaceLimits;
 use kv_store::{Op, Space, Store};
 
 use self::cut::{Cut, Source, State};
@@ -180,8 +180,7 @@ impl Plan<'_> {
             }
         }
 
-        let limits = store.setting(SPACE_LIMITS_SETTING.as_bytes()).and_then(|text| SpaceLimits::decode(text));
-        let own_limit = limits.and_then(|limits| limits.bytes_of(Space::ZERO));
+        let own_limit = SpaceLimits::stored_in(&store).bytes_of(Space::ZERO);
         if store.memory_limit_bytes().into_iter().chain(own_limit).any(|limit| store.memory_bytes() > limit) {
             print_error(format_args!(
                 "warning: shard {shard} exceeds maxmemory. With an eviction policy, it evicts keys once it runs"
