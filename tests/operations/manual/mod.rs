@@ -69,7 +69,7 @@ fn a_cluster_is_set_up_by_hand_and_changes_its_members() {
     let home = home();
     let site = &Site::new(home.path(), "first");
     let [mut setup, mut membership, mut configuration, mut monitoring] =
-        ["reference/setup.md", "reference/membership.md", "configuration.md", "monitoring.md"].map(Page::read);
+        ["setup.md", "membership.md", "configuration.md", "monitoring.md"].map(Page::read);
     for heading in setup::OF_INIT {
         setup.next(heading);
     }

@@ -1,12 +1,22 @@
 //! The four steps of docs/setup.md, word for word, on machines that are namespaces. The same
-//! cluster then serves the procedures of the reference, HAProxy, and each tool with `--config`.
+//! cluster then serves the page's later procedures, HAProxy, and each tool with `--config`.
 
 use super::network::{Network, REDIS_CLI, commands_under, tool};
 use super::pages::Page;
 use crate::cluster::require;
 
-/// The sections of the setup reference that need a cluster from `kv-node init`.
-pub(super) const OF_INIT: [&str; 2] = ["HAProxy and Prometheus", "Add a node"];
+/// The headings of the page's first blocks, which are run here. The rest sets a cluster up by hand.
+pub(super) const OF_INIT: [&str; 9] = [
+    "1. Install",
+    "2. Generate the configuration",
+    "3. Copy",
+    "4. Start",
+    "4. Start",
+    "Connect",
+    "Connect",
+    "HAProxy and Prometheus",
+    "Add a node",
+];
 const HOSTS: [&str; 4] = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
 /// What the operator types for the memory limit, at first without a unit, then for the archive and
 /// for the load balancer.
@@ -31,13 +41,11 @@ fn four_steps_set_up_a_cluster_that_is_ready_for_production() {
     network.run(&page.next("4. Start"));
     network.await_text(&page.next("4. Start"), "writes are archived");
     assert_eq!(network.run(&(page.next("Connect") + &page.next("Connect"))), "OK\nOK\n");
-    page.expect_end();
 
     the_machines_are_closed(&network);
     the_tools_need_only_the_configuration(&network);
 
-    let mut reference = Page::read("reference/setup.md");
-    let [create_user, add] = OF_INIT.map(|heading| reference.next(heading));
+    let [create_user, add] = ["HAProxy and Prometheus", "Add a node"].map(|heading| page.next(heading));
     haproxy_and_prometheus_reach_the_nodes(&network, &create_user, &printed);
     a_proxy_is_installed(&network, &printed);
     a_node_is_added(&network, &add);
