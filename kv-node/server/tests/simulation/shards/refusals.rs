@@ -1,4 +1,4 @@
-//! The errors that a move may cause, also through the proxy. `docs/reference/sharding.md` lists
+//! The errors that a move may cause, also through the proxy. `docs/sharding.md` lists
 //! them under "What clients see".
 
 use std::time::Duration;
