@@ -13,6 +13,14 @@
 //!    and a later opening finds nothing else.
 //! 6. Continue writing at the end of the newest segment. If something in it is corrupt, start a new
 //!    segment, whose header records the lost entries.
+//!
+//! Step 5 works in place, so it relies on assumption A7 of `FORMAT.md`: rewriting a sector with the
+//! same bytes is harmless. If such a write fails, the log does not open.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | copy the tail into a new segment | after an interrupted recovery, truncated batches could reappear and override acknowledged entries. A log on a full disk could not open |
+//! | erase a torn batch with zeros | if their sync fails, the page cache shows zeros while the disk has the old batches, and the next recovery sees nothing to erase |
 
 use std::io;
 use std::ops::Range;

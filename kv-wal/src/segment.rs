@@ -4,6 +4,19 @@
 //! A segment gets its name only after its zeros are durable. So an existing segment has its space
 //! on disk, and writing a batch cannot fail on a full disk. `fallocate` is not enough: it leaves
 //! unwritten extents, and the first write to each of them adds a metadata write to the next sync.
+//!
+//! Recovery needs the zeros too: it tells a torn write from corruption by sectors that were never
+//! written. So each page is written twice, also in a recycled segment.
+//!
+//! The log writes whole pages with `pwrite` and `fdatasync`, and has no other write path.
+//! `benches/peers/README.md` has the measurements.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | stores into the map | a store dirties a whole folio, and `msync` writes all of it: up to a megabyte for a record. A full disk or a bad sector is a signal, not an error |
+//! | partial pages | the kernel reads the page first |
+//! | zeros in small writes | they gain a little for batches of 4 KiB, and halve the throughput for batches of 1 MiB |
+//! | direct I/O, also through `io_uring` | it is slightly faster, but `open(2)` advises against it for a mapped file, and every read of new entries would go to the disk |
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};

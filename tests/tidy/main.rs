@@ -126,7 +126,7 @@ fn no_function_is_too_long() {
 
 /// `unsafe` is in one file of kv-wal, and every other crate forbids it. The benchmarks of other
 /// products, which are never built with the crates, may use it, and so may the simulated server's
-/// clock (decision 51).
+/// clock, whose file says why.
 #[test]
 fn unsafe_is_in_one_file() {
     for path in sources() {

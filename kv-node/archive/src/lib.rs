@@ -18,6 +18,21 @@
 //! | `replay`, `ranges` | applies entries without the cluster's secret, and compares hashes |
 //! | `writes` | what each replayed entry has changed |
 //!
+//! A restore applies the entries with the code that every replica runs. So what apply does at a
+//! feature level can never change, even when no cluster has that level any more.
+//!
+//! - A copy has the replication state too, because sessions decide which commands count.
+//! - A copy is taken when no expired key is stored. A backup omits such keys, but they count
+//!   against the memory limit, so a replay could accept a write that the cluster refused.
+//! - A copy counts only after a majority had the same state hash as the node that made it.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | changed keys in place of entries | the applier would have to compute them for each entry, and `FLUSHALL` changes all keys |
+//! | executed commands in place of entries | the next writer could not know which commands in its log were executed |
+//! | a lock in the archive that names the writer | directories have no conditional replacement, and a lock must expire by some clock |
+//! | checkpoints in place of backups | they contain the secret of the state hash |
+//!
 //! The archive has no secrets of the cluster: not the key of the state hash, nor the first entry,
 //! which contains it. What clients have written is in it as they wrote it.
 //!

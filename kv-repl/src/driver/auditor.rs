@@ -3,6 +3,14 @@
 //!
 //! The checkpoints and the log on the disk are the repair: a node that is opened again builds its
 //! state from them. That needs no other node, so it also works on a leader and in a cluster of one.
+//!
+//! The state hash is updated with each write and never reads the stored bytes again, so comparisons
+//! between nodes do not show a flipped bit. The audit hashes these bytes again. Checkpoints do so
+//! too, so the disk never gets a corrupt state. A state machine that keeps its own hash up to date
+//! should implement `StateMachine::audit`.
+//!
+//! A wrong value can be read until the audit reaches it. Verifying each read would close that
+//! window, but a small pair has no hash of its own, so each read would hash a whole leaf.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

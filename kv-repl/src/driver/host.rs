@@ -1,5 +1,14 @@
 //! What a node needs from its machine besides log and network: clocks, random numbers, threads, and
 //! files. The simulator replaces it.
+//!
+//! The simulator runs the production driver, because tests of the Raft core alone find no bugs in
+//! sessions, startup, checkpoints or the log. A separate driver would not be the one that ships,
+//! and a deterministic runtime either patches crates or does not cover threads.
+//!
+//! So the event loop, the log writer, the applier and the checkpoint transfer each do their pending
+//! work in one call, which a thread or the simulator makes. A new thread needs the same split. The
+//! loops around these calls, dialing and the handshake are not simulated. Tests with real processes
+//! cover them.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -25,6 +25,11 @@
 //! A replica that differs again soon after it was given the state has a fault that copies do not
 //! repair, such as corrupt memory. The growing pauses keep it from being sent the state over and
 //! over.
+//!
+//! Repairing single keys would not do. The hash also covers sessions, the clock and the membership,
+//! this crate knows no keys of a program's own state machine, and a memory fault may have corrupted
+//! the tree that finds them. The last checkpoint of the replaced state is kept, in case the
+//! majority was wrong.
 
 use std::time::Duration;
 

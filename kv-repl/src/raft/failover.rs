@@ -23,6 +23,18 @@
 //! noticed. A node whose log is behind is refused as always. A node that grants a pre-vote gives
 //! way, and of two pre-candidates with equal logs only the higher id does. If there is no new term
 //! after `election_timeout_max`, or that term gets no leader, random timeouts take over.
+//!
+//! A node with configured timeouts neither sends a waiver nor uses one. Such a timeout is
+//! documented as the least time before an election, and is often set to outlast a restart.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | a closed connection is enough | a firewall can reset all connections of a live leader at once |
+//! | shorter timeouts for every leader | a lease would have to shrink with them |
+//! | each voter goes by its own setting for lease reads | the setting can differ between nodes, and only the leader's counts |
+//! | a waiver also ends the wait after a start | the previous process may have answered a later leader, before that term was durable |
+//! | short random timeouts | the voters notice a death in the same millisecond, and a split vote costs a term and two syncs |
+//! | a timeout from the mean and deviation of the delays | under load nearly all are microseconds, and the rare pause is what matters |
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Lets a follower commit the entries that its clients wait for (decision 47).
+//! Lets a follower commit the entries that its clients wait for.
 //!
 //! ```text
 //!   follower  --Forward--.                        .--> on both disks: commits, applies, answers
@@ -11,6 +11,30 @@
 //! confirmed before the leader's commit index covers it, and the [read index](Leader::read_index)
 //! has to cover every grant instead. Reads then wait for the commit, so the leader grants only
 //! while [commits come soon](super::commit_lag).
+//!
+//! # Why it is safe
+//!
+//! Raft's proof does not depend on which node counts the copies. The grant shows the leader's copy
+//! and the follower knows its own, so this is the count that the leader makes when the
+//! acknowledgement arrives. `is_safe_to_grant` has the conditions.
+//!
+//! Every write that a follower confirms early is at or below an index that the leader has granted
+//! before. A later leader has the entry, and serves no read before it has committed one of its own.
+//!
+//! | case | why it is safe |
+//! |---|---|
+//! | The members may change before the follower uses the grant. | Every election needs a quorum of the old voters until the joint entry is committed, and that commits the granted entries too. |
+//! | The grant may be late or doubled. | It stays true, because a leader never removes its own entries. The follower uses it only while it follows that leader in that term. |
+//! | The follower may have other entries at these indexes. | It counts only the part of its log that is known to match the leader's. |
+//! | The leader may restart, and forget its grants. | It never leads in that term again. |
+//! | Other code may take the commit index for all confirmed writes. | Backups, moves of slots and scripts use a read index, or wait until the whole log is applied. Status and metrics show a lower bound. |
+//!
+//! # What it costs
+//!
+//! If no follower can store a granted entry, reads wait as writes do. Without a grant, the leader
+//! would serve them as long as one follower answers. This takes two faults, such as two disks that
+//! stall or are suddenly full. The second must come before the leader notices the first, which
+//! takes about half a second from the next write on.
 
 use std::time::Duration;
 

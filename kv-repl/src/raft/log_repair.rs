@@ -30,6 +30,15 @@
 //! although the lost entry in that place may have been another one. If it was, the entries after it
 //! were never committed and no leader has them, so they are replaced like any other conflicting
 //! suffix. Until then they count for nothing.
+//!
+//! Only a leader that has a quorum without this node may give its disk up, and only in its own
+//! term. Otherwise no quorum might remain, and a former leader may lack committed entries. The log
+//! is then set aside and marked, so renaming it back does not revive the old member.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | truncate the log at the hole | that discards acknowledged entries, which are lost if the leader crashes before it has sent them again |
+//! | discard single entries by a quorum | that needs another protocol, whose bugs lose data. A lost disk has to be replaced anyway |
 
 use std::time::Duration;
 

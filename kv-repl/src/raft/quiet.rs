@@ -23,6 +23,16 @@
 //! always, a read needs a round of its own, and a follower counts as available only by its replies.
 //! A follower that misses the announcement starts a pre-vote, which wakes the others. They refuse
 //! it, because their timeouts have only just begun.
+//!
+//! A quiet leader whose process dies is replaced as fast as a busy one, and one that hangs or is
+//! cut off 300 ms later. If only its group hangs, that is noticed at the next request on a
+//! follower, or after 25 s.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | one message with the heartbeats of all groups | each group would still be woken for each heartbeat |
+//! | no heartbeat at all | a lost message or a group that hangs alone would go unnoticed until the next request |
+//! | the connection's heartbeat renews leases, or counts as a reply | it does not show that a voter still follows this leader |
 
 use std::collections::BTreeSet;
 use std::time::Duration;

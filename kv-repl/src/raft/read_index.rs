@@ -23,10 +23,23 @@
 //!
 //! The request of a follower was sent after its read came, like a reply to a round. So if it and
 //! the leader are a majority, rule 2 holds without a round. The request may have been delayed, so
-//! it confirms nothing but itself (decision 46).
+//! it confirms nothing but itself.
 //!
 //! A follower may have committed more than the leader knows (see `grant`). So the index also covers
 //! all grants, and a read is answered only when it is known to be committed.
+//!
+//! # The request of a follower
+//!
+//! It replaces a round only if it has the leader's term, and its sender, with its incarnation, and
+//! the leader are a quorum, of both halves in a joint configuration. Such a read does not renew the
+//! leader's short lease.
+//!
+//! | case | why the read is safe |
+//! |---|---|
+//! | A read could join a request that is under way. | No release does that, so the rule needs no feature level. |
+//! | The answer may reach the follower's next process. | Each process begins its tokens at a random number. |
+//! | A learner, a removed node or a new disk may ask. | It makes no quorum with the leader, so it waits for a round. |
+//! | The follower may have a stale copy of its disk. | It follows no leader until its disk is accepted, and so asks none. |
 //!
 //! # Three numbers
 //!

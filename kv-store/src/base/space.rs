@@ -1,4 +1,7 @@
 //! Spaces: independent sets of keys in one store, and the sparse map that holds them.
+//!
+//! Each space has its own tree and expiry index. With a key prefix for each database instead,
+//! `SWAPDB` would rewrite every key, and existing keys would need a migration.
 
 use std::fmt;
 

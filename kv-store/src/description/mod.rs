@@ -11,6 +11,17 @@
 //! it: no versions, sums or layout. Elements without an order come as clients get them, so a copy
 //! keeps the order of a small hash; the [digest](digest()) does not depend on that order.
 //!
+//! If each path walked every type by itself, the walks would drift apart, and a new type would
+//! compile with most of them. But a fact that a description forgets is missing from every copy and
+//! digest alike, so the test of all paths also compares what clients get. Only RDB is written from
+//! the value itself, because it needs counts first and has an order of its own.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | edits alone | `Edit` is released and exhaustive. It cannot say that a stream is empty, or what its counters are |
+//! | `DUMP` payloads | they are not bounded, and hold only what Redis stores |
+//! | a trait with a method for each path | each type would know of shards, RDB and commands |
+//!
 //! This module serves kv-node. It is no API: any release may change it.
 //!
 //! | file | contents |

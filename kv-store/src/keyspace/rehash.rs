@@ -1,4 +1,18 @@
 //! Changes the [`HashFunction`] of a store, by building all its trees again.
+//!
+//! A store begins with SHA-256, which is up to half of a follower's work. The terms of the sums
+//! have a secret key, so they need only a pseudorandom function, such as `HighwayHash`. The state
+//! hash itself and the hashes of backups and archives have no secret, and stay SHA-256.
+//!
+//! The function is a setting, so one entry changes it on all replicas. That entry verifies the old
+//! sums, or it would hide corruption from the audit. A condition on a range fails if the switch
+//! comes between its read and its entry.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | XXH3, or another plain hash | clients choose the data and can see sums, and conditions rely on them |
+//! | SipHash-2-4 | it has had more analysis, but is no faster than SHA instructions for long values |
+//! | both sums, while the keys change over one by one | each node of each tree would grow, and every reader of a sum would have two cases for ever |
 
 use std::mem::replace;
 use std::ops::ControlFlow;

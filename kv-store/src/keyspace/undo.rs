@@ -2,6 +2,10 @@
 //!
 //! A [`Savepoint`] shares the whole state. That takes O(1), but then each write copies its path of
 //! the tree. Most transactions change few keys, so their [`UndoLog`] copies only those keys.
+//!
+//! Beyond 32 keys, or for a change that is not of single keys, a transaction takes a savepoint too.
+//! From then on it copies the nodes that it changes, and each chunked value that it changes in
+//! part, whether or not it rolls back. The undo log holds values, so it needs to know no op.
 
 use bytes::Bytes;
 

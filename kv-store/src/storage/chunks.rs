@@ -3,6 +3,10 @@
 //! Its sum is that of the hashes of its chunks. It depends neither on the key nor on the version or
 //! the expiry time, so a rename or a new TTL reads no byte of the value. A write changes the bytes
 //! in place, unless a view, a savepoint or a reply still shares them: then it copies them once.
+//!
+//! With one hash for the value, a `SETBIT` would cost as much as the whole value. The bytes stay in
+//! one buffer, so that reads get a slice. Whether a value is chunked changes its hash, and so is
+//! replicated state.
 
 use triomphe::Arc;
 

@@ -19,6 +19,19 @@
 //! | `listed` | yes | reads it if the columns say that it may be in the result |
 //! | `unfit` | no: a value does not fit its field | skips it |
 //! | `unlisted` | no: it is too large, or a memory limit leaves no room | always reads it |
+//!
+//! An index that decides results can lag, be incomplete after a restart, or differ between
+//! replicas. A view cannot, so a search is linearizable and exact on every node. Tables and scan
+//! compute a score with the same arithmetic in the same order, so it has the same bits.
+//!
+//! The journal could tell the changes too, but only those of applied entries, and only until it has
+//! a gap. A comparison works for any two states, and needs no queue that would slow writes down. It
+//! also has the old value of each document. The price is that writes copy the keys which an excerpt
+//! shares.
+//!
+//! Only the definition of an index is replicated, with a formula for its memory. It is a key of the
+//! system space, because a setting can be neither large nor part of a transaction. A flush removes
+//! the definitions in its own entry, because the node that gets it may not know of a new index yet.
 
 mod collectors;
 mod column;

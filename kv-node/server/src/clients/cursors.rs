@@ -9,6 +9,9 @@
 //! Cursors that no client has used yet are kept apart from used ones. So a scan, however long,
 //! pushes out only the past positions of other scans.
 //!
+//! Replicated cursors would make every `SCAN` a write. A scan does not skip the keys that were
+//! created meanwhile, because a transaction that deletes and rebuilds a key would hide it.
+//!
 //! ```text
 //! call   := 5  cursor:u64  1
 //! answer := 2  visited:u64  keys:u64  key | nothing

@@ -16,6 +16,16 @@
 //! A request or a transaction reserves argument by argument, so all holders may be waiting for
 //! more. Then the oldest one exceeds the bound. It stays the oldest until it has finished, so there
 //! is no deadlock, and the excess is that of one request or transaction.
+//!
+//! The client's socket is the one place where waiting disturbs no one else. A slow follower does
+//! not hold up the commit, so the leader's window limits what that costs.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | a limit on each copy | it would refuse a write that is half done, or stop reading a peer, whose heartbeats come on the same connection |
+//! | count the bytes as they arrive | many senders fill the bound with the beginnings of their values, and none can finish |
+//! | evict clients at the bound | a burst of ordinary writes would fail, although Redis serves it |
+//! | a bound that grows with the memory | replication takes 8 MiB of a node's writes at a time, and more would only wait ahead of small writes |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

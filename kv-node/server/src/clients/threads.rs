@@ -20,6 +20,15 @@
 //!
 //! The turns within the gate leave at least C + 4 of its places to all other requests. These fill
 //! up only while something brief holds up many sessions, such as the lock of the state.
+//!
+//! | if the system refuses | then |
+//! |---|---|
+//! | a thread of the pool | the work waits for one of the others, of which there are always some |
+//! | `kv-apply`, `kv-snapshot` | a thread of the pool does the work |
+//! | `kv-script` | the job gets an error, and the next one tries again |
+//! | `kv-checkpoint`, `kv-load`, `kv-hash`, `kv-defrag` | the checkpoint, its transfer, the comparison or the pass fails, and is repeated later |
+//! | `kv-sync`, `kv-store-hash`, `kv-store-free` | the caller does the work |
+//! | a thread that always runs | the node does not start |
 
 use std::sync::Arc;
 use std::thread::available_parallelism;

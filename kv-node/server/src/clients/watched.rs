@@ -4,6 +4,9 @@
 //! database that was swapped and swapped back: only the events of apply do. The client's node
 //! tracks them from `WATCH` to `EXEC`. For absent keys, the leader looks at those after that, up to
 //! the end of its log.
+//!
+//! So a transaction that writes and watches an absent key costs as much as a script. Aborting after
+//! any deletion would be cheaper, but deletions of other keys would starve transactions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

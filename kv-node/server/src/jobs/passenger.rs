@@ -1,4 +1,8 @@
 //! Plain commands and transactions that run as jobs, because their batch has a job anyway.
+//!
+//! The client's node handles such a request as usual, which covers `MONITOR`, tracking and
+//! statistics. A read that was refused together with writes is repeated by itself, unless a write
+//! behind it may have been applied. Nothing travels as a passenger on a `READONLY` connection.
 
 use crate::command::spec::{Flags, Group, Handling, Request};
 

@@ -15,7 +15,8 @@
 //!
 //! The next leader makes sure that no earlier write can still be executed, restores the state, and
 //! [replays](batch) the input. If it cannot be sure of a reply, it closes the
-//! connection. Decisions 49, 53 and 54 have the reasons.
+//! connection. Decisions 49 and 53 in `docs/decisions` have the reasons, and `attachment::ports`
+//! has the rules for shards.
 //!
 //! The rest of the server meets the proxy at these points:
 //!

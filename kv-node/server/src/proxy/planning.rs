@@ -1,5 +1,14 @@
 //! Which writes of a proxy's client are ops, as those of a direct client are. The others are jobs,
 //! whose receipts have their replies. Decision 53 has the reasons.
+//!
+//! | these are jobs | why |
+//! |---|---|
+//! | scripts, and all else that is a job for a direct client | no op can compute it |
+//! | blocking pops | their reply depends on a parked copy, and an attempt that finds nothing is no outcome |
+//! | `SCRIPT LOAD` and `FUNCTION`; a transaction with several `PUBLISH` | their ops or replies depend on more of the node than an entry says |
+//! | a write behind the read of a collection of over 16 KiB; a transaction that reads as much at once, or 256 KiB in all | the outcome would pin these keys, while a receipt has only the replies |
+//! | ops of over 12 MiB | a job may span entries |
+//! | a transaction with a refused command | the digest in its label would vouch for a command that was never allowed |
 
 use bytes::Bytes;
 use kv_store::unstable::kind_of_op;

@@ -1,5 +1,15 @@
 //! Pub/Sub, keyspace notifications and client-side caching: all messages that the node pushes to
 //! its clients because of what it applies.
+//!
+//! `PUBLISH` is an op that stores nothing. So a message needs a quorum and a sync, and takes space
+//! in the log and in archives. Nodes exchange only the counts of their subscriptions, which can be
+//! out of date while a node fails or returns.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | send messages between nodes directly, as Redis Cluster does | Celery stores a result and publishes it in one transaction, and Bull publishes from scripts. Only the log makes that atomic, with one order and no gap at a failover |
+//! | subscriptions in the replicated state | each connection would write, and a dead node's subscribers would have to be removed |
+//! | messages in the history of watches | one large message would push out the events that watches resume from |
 
 pub(crate) mod listeners;
 pub(crate) mod notifications;

@@ -17,6 +17,15 @@
 //!
 //! Other clients would only pay for a further wake-up. So a connection counts as shared only after
 //! input has arrived behind one of its writes.
+//!
+//! If a disk stalls, the refusal of a write on such a connection comes up to half a second later. A
+//! script on a follower is a call to the leader, so the requests behind it wait for its reply.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | add late requests to a batch that is submitted already | adding must be atomic with the event loop's taking, and each check at the start of a batch is needed twice |
+//! | take the submission back, and submit it again | each arrival encodes all earlier requests again |
+//! | several batches of one session under way | a refusal of one batch would have to stop the next, which the event loop may have sent |
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -11,6 +11,15 @@
 //! its nodes may run with or without `--shard`, and can restart one by one in either direction.
 //! Slots move only after it is divided. The roster is never removed: without it, a shard that was
 //! given up could come back with its claims.
+//!
+//! Being undivided is a rule, so no request that was checked before the division takes effect after
+//! it.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | `--shard` converts a cluster by itself | one node with a wrong configuration file would change the whole cluster |
+//! | a shard with all slots is always undivided | its behavior would change when its last neighbour is removed |
+//! | the first move divides by itself | programs that use several slots would break without warning |
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,6 +1,11 @@
 //! The password of the user `default` that a node reads from a file.
 //!
 //! While it is being changed, a node accepts the new one and the old one.
+//!
+//! These passwords are valid beside those of the cluster's ACL, and are not copied into it. A node
+//! must require a password before it knows any users, and a copy would stay valid after a secret
+//! manager has replaced the file. So anyone who can write the file can log in as `default` on this
+//! node, unless that user is `off`.
 
 use std::fmt;
 use std::sync::Arc;

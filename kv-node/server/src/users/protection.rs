@@ -2,8 +2,7 @@
 //! machine are served. Others get an error that says what to do, and their connection ends.
 //!
 //! It is a setting of the cluster. Until it is set, the mark in the bootstrap record decides. So
-//! all nodes know it from the first entry on, and clusters of earlier releases go on as before (see
-//! `docs/decisions/0019-a-cluster-is-marked-when-it-is-founded.md`).
+//! all nodes know it from the first entry on, and clusters of earlier releases go on as before.
 //!
 //! ```text
 //! the node                     a client from another machine
@@ -12,6 +11,16 @@
 //! knows that the mode is off   is served
 //! knows that the mode is on    is refused
 //! ```
+//!
+//! The mark replaces 8 of the 32 random bytes of the record's secret
+//! (`ReplicaConfig::founding_mark`). The rest is plenty to keep clients from constructing hash
+//! collisions. A restored cluster gets the mark, and a recovered one keeps that of the old cluster.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | the founders write the setting once there is a leader | until then, and after a power loss before it, a new cluster would look like an old one |
+//! | a new field in the bootstrap record | earlier releases reject the record, so no node could be downgraded |
+//! | a file in the data directory | a joining node does not have it |
 
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;

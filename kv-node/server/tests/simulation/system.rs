@@ -2,7 +2,17 @@
 //!
 //! The standard library, tokio and the server get their time and their randomness from these two
 //! functions. So timers, the order of hash maps and the branches of `select!` all follow the seed,
-//! also in code that knows nothing of the simulation. Decision 51 has the reasons.
+//! also in code that knows nothing of the simulation.
+//!
+//! tokio also seeds each runtime from a counter of the process, so each seed runs in a process of
+//! its own. The executor runs between the steps of other tasks, so races within a step are left to
+//! the tests with real processes.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | pass a clock and a hasher to all code | each new `Instant::now` or `HashMap` would silently break the repetition, and dependencies take no such argument |
+//! | seed tokio with `tokio_unstable` | that flag applies to the whole build, and does not reach hash maps |
+//! | a second runtime, such as madsim or turmoil | it has its own network and faults, beside those of kv-repl's simulator |
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;

@@ -8,6 +8,10 @@
 //! single corrupt checkpoint loses nothing. A received checkpoint that is ahead of the applied
 //! entries is kept as well. It does not allow the log to be truncated until it has been restored.
 //! On a full disk, the older one is removed before the next is written, if there is no other way.
+//!
+//! The same rule bounds the log, and lets a follower that was briefly down catch up from it. A
+//! leader retains more for followers that are catching up, because one that receives a checkpoint
+//! needs the log from there on.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};

@@ -11,6 +11,10 @@
 //!
 //! [Priorities](super::priority) come first: no leader hands over to a voter that is outranked.
 //! Nor does it hand over to one that would [cut off](super::reach) another voter.
+//!
+//! Counting the leaders of each node would not work: nodes with different groups see different
+//! counts. Load plays no part, and while a node is away, its groups stay with whichever nodes were
+//! elected.
 
 use std::time::Duration;
 

@@ -11,6 +11,10 @@
 //! So the event loop lets other tasks run until as many requests have gathered as there were
 //! clients, for a part of a round at most. The journal of ext4 does the same (`max_batch_time`). If
 //! the clients do not come in that time, it tries less and less often.
+//!
+//! The loop yields instead of sleeping, because the runtime's timers count milliseconds. So the
+//! wait keeps a CPU busy, and delays the node's reads and the messages of peers. A single client
+//! never waits, and neither do writes to a distant quorum.
 
 use std::time::Duration;
 

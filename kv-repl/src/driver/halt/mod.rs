@@ -18,6 +18,15 @@
 //! log is rewritten before all members have pledged. A pledge is durable, and is revoked only if
 //! a member can never give its own.
 //!
+//! A skip needs every member. Without one, only a recovery drops the entry.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | a later entry that says "skip" | every reader of the log would have to look ahead, by any distance |
+//! | a majority decides | a member that is not asked may have applied the entry and acknowledged it |
+//! | skip automatically | more memory or a corrected release keeps the write, and only an operator knows whether to wait for that |
+//! | catch the panic, and go on | memory runs out on one node and not on another, so the states would diverge |
+//!
 //! | file | job |
 //! |---|---|
 //! | `record` | the files that outlive the process |

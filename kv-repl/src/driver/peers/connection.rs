@@ -6,6 +6,11 @@
 //! and can fail without the other direction. The dialing node greets first. The accepting node
 //! answers with its own greeting, or with a refusal that says what to do. Messages may be lost with
 //! their connection: the core expects that.
+//!
+//! A connection for both directions would need a rule for which node dials, and another for which
+//! of two simultaneous connections survives. The price is two sockets for each pair of nodes. An
+//! acknowledgement returns on the other connection, so it carries the number of the one that it
+//! answers.
 
 use std::future::poll_fn;
 use std::sync::Arc;

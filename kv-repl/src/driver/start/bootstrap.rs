@@ -21,6 +21,15 @@
 //!
 //! The note in `restored` has the phase. A node that joins first resets its log, and then removes
 //! its checkpoint: after a crash it is still waiting, or it is an empty node.
+//!
+//! Operators restore one backup on every node, as they do with etcd. The price of this protocol is
+//! that the first start needs every listed node, and that the state crosses the network again.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | derive the secret and the cluster id from the backup | anyone with the backup could forge hash collisions, and two restores would be one cluster |
+//! | bootstrap with all nodes as voters, and send the state afterwards | two nodes without the state could elect a leader |
+//! | let the lowest id serve at once | it would confirm writes with one copy, possibly beside the old cluster |
 
 use std::path::PathBuf;
 use std::sync::Arc;

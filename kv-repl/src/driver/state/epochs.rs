@@ -13,8 +13,16 @@
 //! If a start ends before its epoch was told, the next start uses the same number.
 //!
 //! A node takes part only when a majority, including itself, has reported the epoch. Until then it
-//! neither votes nor acknowledges entries. One case cannot be detected: an older copy whose only
+//! neither votes nor acknowledges entries. An older copy goes unnoticed if its only
 //! connected peers have missed the later epoch.
+//!
+//! A running node also begins a new epoch every ten minutes while commands are executed. So a copy
+//! that was taken less than ten minutes before the node stopped can go unnoticed too.
+//!
+//! An older copy rejoins as a new member once a leader has a quorum without it. If all nodes are
+//! copies, no leader can be elected, unless the operator passes `--trust-older-copy`. Comparing the
+//! length of a log with what its peers have seen would not be enough: a leader remembers that only
+//! while it leads.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,13 @@
 //! Requests are replicated, so they outlive the leader that received them: each leader changes the
 //! configuration step by step until it matches. A node without a request is a founder, and stays a
 //! voter.
+//!
+//! A change takes several steps and perhaps minutes, so a caller that drove them would stop halfway
+//! when it or the leader fails. A leader acts only after it has applied an entry of its own term,
+//! because only then does it know all earlier requests.
+//!
+//! Requests have the addresses, so adding a node needs no restart of the others. A node is dialed
+//! until its removal is committed, because a leader that removes itself needs the replies.
 
 use std::collections::BTreeMap;
 

@@ -12,6 +12,14 @@
 //! a newer one.
 //!
 //! This is replicated state: every node keeps the same table, and stores it in checkpoints.
+//!
+//! The leader sends no replies. A node gets the outcomes by applying the entries, so its client can
+//! read its write there at once. A node that receives a checkpoint instead of these entries reports
+//! the outcomes as unknown, as does a process whose session was superseded. Outcomes in the
+//! replicated state would avoid that, but cost memory on every node.
+//!
+//! All clients of a process share one sequence, so a lost command delays them all. A sequence for
+//! each connection would avoid that.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;

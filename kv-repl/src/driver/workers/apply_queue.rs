@@ -6,6 +6,10 @@
 //! that take longer than waking the thread go to the thread. So do commands that the state
 //! machine [marks as slow](StateMachine::is_slow). The order of the log is kept: the event loop
 //! applies nothing while the thread has unfinished tasks.
+//!
+//! The applier is no task of the runtime, because a slow state machine would then delay heartbeats.
+//! Since it can run on the event loop, `StateMachine::apply` must not block on anything that waits
+//! for its own node.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

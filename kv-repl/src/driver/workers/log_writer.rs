@@ -3,11 +3,22 @@
 //!
 //! This is a group commit: while a sync runs, new writes gather in the queue, and the next sync
 //! covers them all. It needs no timer. The core limits the size of the queue: by uncommitted bytes
-//! on the leader, by messages in flight on a follower. It is no `kv_wal::Wal`, because a program
-//! may bring its own log (see `docs/decisions/0023-each-writer-groups-its-own-writes.md`).
+//! on the leader, by messages in flight on a follower.
 //!
 //! A full disk is not a failure: the write stays at the head of the queue and is tried again, after
 //! truncations that make room.
+//!
+//! `kv_wal::Wal` and `kv_store::DurableStore` each have a group commit too, so check a change of a
+//! safety rule against all three. None is built on another, because the thread that writes is part
+//! of each one's contract:
+//!
+//! - A `Wal` has a thread of its own.
+//! - In a `DurableStore`, one of the callers writes, and applies the entries before it replies.
+//! - This thread may serve many groups, or a program's own log. The core orders truncations,
+//!   repairs and epochs among its writes.
+//!
+//! A `DurableStore` also has its own format and retention of checkpoints. Those of a node have a
+//! term, hold any state machine, and may come from a peer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

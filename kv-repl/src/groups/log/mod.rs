@@ -16,6 +16,16 @@
 //! *Corruption.* Each group reports and repairs its own losses, as a log of its own would. A
 //! [`summary`] follows the records of each sync, and tells [`replay`] what lost ones were.
 //! [`repair`] stores copies of lost entries, and [`scrub`] finds corruption while the groups run.
+//!
+//! Moving an idle group reads through the memory map, so an unreadable sector that scrubbing has
+//! not found yet ends the process. An idle group with a lost entry blocks truncation until that is
+//! repaired or truncated.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | a log for each group | a disk does a limited number of syncs per second, so the groups would wait for each other. Each log also keeps its own segments |
+//! | a group that has lost any record rejoins as a new member | one flipped bit on each of two nodes would leave it without a quorum |
+//! | repair a record in its place | kv-wal accepts no writes while entries are lost, so all groups would wait for one |
 
 mod group;
 mod places;

@@ -15,6 +15,17 @@
 //! of its state if that has changed. Until it is written, the batch header names these groups.
 //!
 //! Now and then, a summary lists all groups with their states. It makes up for lost summaries.
+//!
+//! If no write follows within 100 ms, the summary gets a sync of its own. After a crash before
+//! that, corruption of the last batch concerns all groups in it. Corruption of its header concerns
+//! all groups, because any of them may have voted. So does the loss of records together with their
+//! summary, for the groups that have not written since, until the next list.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | every vote in each batch header, as for a single node | a header has room for one vote |
+//! | the summary in the batch that it describes | a corrupt header or length loses both |
+//! | the summary in a second batch of the same sync | each small sync would write two pages instead of one |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! When the request of a follower confirms its own read (decision 46).
+//! When the request of a follower confirms its own read (see `raft::read_index`).
 
 use super::scenario::play;
 use crate::planted::{Mistake, assert_found};

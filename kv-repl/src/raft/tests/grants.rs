@@ -1,4 +1,4 @@
-//! When a follower commits by a grant, and what that means for reads (decision 47).
+//! When a follower commits by a grant, and what that means for reads (see `raft::grant`).
 
 use super::index;
 use super::scenario::play;

@@ -7,6 +7,11 @@
 //!
 //! No task waits for connections: one of the groups accepts for all. Each trunk has a task, which
 //! also dials it. If that ends, even by a panic, its streams fail and their groups dial again.
+//!
+//! With streams, instead of messages with a group number, the handshake is the same code as for a
+//! single cluster. A silent trunk is not closed at once, because under load all groups would
+//! reconnect together. A lost packet delays all groups of a trunk. On a slow link, a message can
+//! wait behind up to 1 MiB for each group that sends a checkpoint.
 
 mod frame;
 mod streams;

@@ -6,6 +6,10 @@
 //! | uses TLS with another key or certificate | refused | refused, so that the mistake shows early |
 //! | dials without TLS | refused with a TLS alert | plain |
 //! | answers without TLS, or closes the connection | refused | dialed again, plain |
+//!
+//! During the transition, an attacker on the network can force plain connections. It is a setting
+//! of the node, and cannot end by itself or through the log: no node knows that all nodes of all
+//! shards have the key, and an empty node has no log.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};

@@ -5,6 +5,18 @@
 //! accepting node shows its public key to any caller.
 //!
 //! A resumed session would skip both checks, so there is no resumption, and hence no early data.
+//!
+//! A CA, names and renewals are so much work that operators leave the peer port open, but one key
+//! file is as easy as a password. The key proves that a peer belongs to the deployment, not which
+//! node it is, so excluding a machine takes a rotation. Each connection has ephemeral keys, so a
+//! stolen key does not decrypt recorded traffic.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | a handshake of our own | it would need its own proof and its own encryption, and rustls has both |
+//! | a passphrase | any caller sees the public key, and can test guesses offline |
+//! | certificates that are derived from the key | they bring names, dates and a parser, and add nothing |
+//! | the secret in the bootstrap record | it has travelled over plain connections, and a new node does not have it yet |
 
 use std::sync::Arc;
 

@@ -10,6 +10,16 @@
 //!
 //! A part is recorded only on request. The journal exists only in memory, and a rollback drops what
 //! it has undone.
+//!
+//! Each node writes its own journal. Its applier moves the events to a bounded history
+//! (`store/history.rs` in kv-repl), and never waits for a reader. Missing events never hide a
+//! change: the watch ends, or the transaction aborts.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | compare the states before and after each entry | every entry needs a fork of the state, even for an idle watch |
+//! | infer the changes from ops and outcomes | every reader needs a case for every op, and a forgotten one is silent |
+//! | tombstones for deleted keys | they are replicated state, take memory, and need garbage collection |
 
 pub(crate) mod events;
 mod expiry_notices;

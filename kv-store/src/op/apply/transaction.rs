@@ -4,6 +4,11 @@
 //! A transaction that may fail keeps an [undo log](crate::keyspace::undo). After a rollback, all
 //! keys, expiry times and digests are as before. The clock and the removal of expired keys are not
 //! undone, because they belong to the entry and happen before the transaction.
+//!
+//! Redis clients expect the ops after a failed one to run, and etcd clients expect all or nothing.
+//! So a field of the transaction chooses. Either way, a failed op has changed nothing, and a false
+//! condition is no failure. Clients choose the ops, so the limits apply to the whole entry, and
+//! transactions cannot be nested.
 
 use std::cmp::Ordering;
 

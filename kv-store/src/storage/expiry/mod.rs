@@ -6,6 +6,19 @@
 //!
 //! It holds no information that the pairs do not hold. So it is in no hash and no checkpoint, and
 //! is rebuilt from the pairs when a checkpoint is read.
+//!
+//! A key whose expiry time is at or before the replicated clock is invisible to every op and read.
+//! Later entries remove such keys: each at most 64, plus one for each change that it makes. An idle
+//! leader appends entries for that. Until its removal, an expired key counts in `len`, `rank`,
+//! `nth`, digests and memory use. The tree has whole keys, because eviction draws keys by their
+//! rank in it.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | the leader replicates deletes, as Redis does | until the delete, the answer depends on the node. Each key costs an entry |
+//! | remove all expired keys at once | many keys with one expiry time would make an entry slow |
+//! | exclude expired keys from counts | that needs a scan, or sums over time in every node of the tree |
+//! | a timer wheel or a heap | a copy costs O(n), and a rollback needs the old one |
 
 mod block;
 mod deadlines;

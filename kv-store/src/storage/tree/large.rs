@@ -3,6 +3,14 @@
 //! With values of about a kilobyte there are many of these, so the allocation has no spare byte:
 //! the pointer is thin, the length is stored with the bytes, and there is no count of weak
 //! references.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | `Arc<[u8]>` | it avoids the `unsafe` code of `triomphe`, but costs a pointer of 16 bytes and two counts |
+//! | records of up to 1,280 bytes in the leaf | large, growing allocations fragment the heap: two to three times the memory for large values |
+//! | larger leaves | less memory, but slower gets and overwrites |
+//! | a full leaf moves records to a sibling before it splits | inserts are slower, and small values gain nothing |
+//! | a leaf splits where its records best fill a size class of the allocator | small collections take no less memory |
 
 use std::borrow::Cow;
 use std::ops::Deref;

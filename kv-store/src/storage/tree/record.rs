@@ -18,6 +18,9 @@
 //! SHA-256 on a processor without instructions for it takes ten times as long. Its contribution is
 //! stored unless the pair is very small. A small collection gets it with its first change.
 //!
+//! A stored contribution does not make the overwrite of a small pair faster, because memory latency
+//! dominates. Without it, a split hashes half a leaf, and the digest of a range hashes two leaves.
+//!
 //! All integers are little-endian. The length of the key is one byte, or 255 followed by a u32.
 //! Records exist only in memory, so their format may change with any release.
 

@@ -8,6 +8,20 @@
 //! text --parse--> binary value --op--> draft --> store --read--> JsonRef --print--> text
 //! ```
 //!
+//! Sums, checkpoints and the audit see an ordinary collection. An op changes a copy-on-write draft,
+//! which makes it atomic without an undo log, and tells the memory limit its exact size. The
+//! journal reports `Edit::Replaced`, with a value in which the changes are noted.
+//!
+//! Ops have only paths of names and indexes. The leader resolves wildcards and filters as it runs
+//! scripts, and logs the paths that it has found.
+//!
+//! | instead | why not |
+//! |---|---|
+//! | a chunked string | an insertion moves all later chunks |
+//! | an element for each item, as in lists | each number of a vector would take 40 bytes, and not 8 |
+//! | JSONPath in apply | each release would have to evaluate it alike for ever, regular expressions included |
+//! | a crate for JSON text | those that keep the order of members and read doubles exactly build a tree first, which the store would copy again |
+//!
 //! | file | contents |
 //! |---|---|
 //! | `binary`, `path` | the bytes of values, and of the paths to them |

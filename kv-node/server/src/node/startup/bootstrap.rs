@@ -12,6 +12,14 @@
 //! ```text
 //! call := 27            answer := FirstSettings in JSON, or nothing once the node serves
 //! ```
+//!
+//! No client may see a cluster without its memory limit, or without some commands. Level and
+//! settings are ordinary entries, because earlier releases would reject them in the bootstrap
+//! record. All founders are needed until the last entry, because only a connected node reports its
+//! levels and options. An embedded server waits only for the level.
+//!
+//! Each shard does this before it meets the others. Its first settings get the lowest stamps, so
+//! any change of a client wins over them.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -7,6 +7,14 @@
 //! Anyone can pose as a proxy, and resume with other requests than it has sent. An outcome may have
 //! more than its reply shows, so it is given only for the same request of the same user. No client
 //! ever sees a salt or a digest, so none can search for two requests with the same one.
+//!
+//! If handling the request again gives an op of another shape, the client is closed, because its
+//! replies could be made from the wrong outcomes. The receivers of a `PUBLISH` are noted because
+//! the next leader would count them before they have resumed.
+//!
+//! The commands on data of such a request pass no check again, or a write that has run could be
+//! refused. Other commands of a transaction are checked, or a forged resume could call `CLIENT
+//! KILL`. An op that met other permissions has not run, so its outcome is ignored.
 
 use bytes::{Buf, BufMut, Bytes};
 use kv_repl::unstable::Label as LabelBytes;
