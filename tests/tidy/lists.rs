@@ -57,7 +57,7 @@ fn the_architecture_lists_every_named_thread() {
     for path in product_files() {
         threads.extend(threads_of(without_tests(&std::fs::read_to_string(path).expect("utf-8 source"))));
     }
-    expect_same("the threads in internals.md", &first_column("docs/reference/internals.md", "| thread |"), &threads);
+    expect_same("the threads in ARCHITECTURE.md", &first_column("ARCHITECTURE.md", "| thread |"), &threads);
 }
 
 #[test]

@@ -34,8 +34,7 @@ pub(crate) fn product_files() -> Vec<PathBuf> {
 }
 
 fn linked_files() -> Vec<PathBuf> {
-    let read = |name| std::fs::read_to_string(root().join(name)).expect("the page");
-    let page = read("ARCHITECTURE.md") + &read("docs/reference/internals.md").replace("](../../", "](");
+    let page = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("the page");
     let targets = page.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     let mut files: Vec<PathBuf> = targets.filter(|to| to.ends_with(".rs")).map(|to| root().join(to)).collect();
     files.sort();
