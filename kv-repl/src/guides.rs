@@ -30,7 +30,6 @@ pub mod state_machine_upgrade {}
 /// [embed kv-repl]: crate
 /// [clocks]: crate::Replica::clock_ms
 /// [eviction policy]: kv_store::memory::EvictionPolicy
-/// [upgrade]: crate::types::Levels
 ///
 #[doc = include_str!("../guides/locks.md")]
 ///
