@@ -2,8 +2,8 @@
 """Measures this store beside Valkey, Redis and etcd, and prints tables for docs/benchmarks.md.
 
     benches/peers/servers/run.py                   throughput, latency, and what each request costs
-    benches/peers/servers/run.py --page            writes the main tables of that page, its chart, and the README's figures
-    benches/peers/servers/run.py --long            prints its other tables: large data, memory and shards
+    benches/peers/servers/run.py --page            writes the tables of that page, its chart, and the README's figures
+    benches/peers/servers/run.py --long            prints further tables: large data, memory and shards
     benches/peers/servers/run.py --grow clients    how they change with 1 to 1,024 clients
     benches/peers/servers/run.py --grow nodes      ... with 1, 3, 5 and 7 nodes
     benches/peers/servers/run.py --grow keys       ... with ten thousand to ten million keys
@@ -21,7 +21,6 @@ import argparse
 import contextlib
 import datetime
 import functools
-import json
 import os
 import platform
 import resource
@@ -52,7 +51,6 @@ HEADLINE = ("SET, 256 clients", "SET, 64 clients, pipeline of 16", "GET, 64 clie
 # The columns and rows of `--page`.
 PAGE_SERVERS = {"kv": "kv", "kv1": "kv, one node", "valkey": "Valkey", "waitaof": "`WAITAOF`", "etcd": "etcd"}
 VARIANTS = {
-    "zones": ({"zones": "2 ms"}, ("SET, 1 client", "SET, 64 clients", "GET, 1 client", "rate limiter, 64 clients", "job script, 64 clients")),
     "leases": ({"short-lease": "`--short-lease-reads`", "lease": "`--lease-reads`"}, ("GET, 1 client", "GET, 64 clients")),
 }
 # For each row: the server, the signal, and whether there is load.
@@ -198,8 +196,6 @@ def measure_page(options, control, place):
     def columns(*names):
         return {name: PAGE_SERVERS[name] for name in names}
 
-    for name, part in tables.instructions(json.loads((ROOT / "tests/guarantees/instructions/server_instructions.json").read_text())).items():
-        add(name, part)
     rows = chosen_cases(options)
     results = measure(servers, rows, options, control, place)
     add("throughput", tables.throughput(results, PAGE_SERVERS, "valkey", "waitaof"))
@@ -220,7 +216,7 @@ def measure_page(options, control, place):
 
 
 def measure_long(rounds):
-    """Runs the other measurements of docs/benchmarks.md in its order, with one build."""
+    """Measures large data, memory and shards, with one build."""
     data_types = ["benches/peers/servers/data_types.py", "--server", Valkey.programs[0], "--rounds", rounds]
     commands = [
         [*data_types, "libraries", "huge", "growth", "expiry", "eviction", "fanout"],
@@ -280,8 +276,8 @@ def arguments():
     table = parser.add_mutually_exclusive_group()
     table.add_argument("--grow", choices=["clients", "nodes", "keys"], help="what grows from row to row")
     table.add_argument("--failures", action="store_true", help="memory, restarts, lost followers and failover")
-    table.add_argument("--page", action="store_true", help="write the main tables of docs/benchmarks.md")
-    table.add_argument("--long", action="store_true", help="print its other tables, which take over an hour")
+    table.add_argument("--page", action="store_true", help="write the tables of docs/benchmarks.md")
+    table.add_argument("--long", action="store_true", help="measure large data, memory and shards, which takes over an hour")
     parser.add_argument("--only", nargs="+", choices=[server.name for server in SERVERS], help="only these servers")
     parser.add_argument("--rows", nargs="+", metavar="TEXT", help="only the rows whose names end with one of these")
     parser.add_argument("--chart", metavar="FILE", help="draw the throughput as an SVG file")

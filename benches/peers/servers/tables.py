@@ -9,21 +9,6 @@ from typing import NamedTuple
 
 from page import table
 
-# The rows of the recorded instructions, by their names in tests/guarantees/instructions/servers.py.
-INSTRUCTIONS = {
-    "get": "`GET`",
-    "get-pipelined": "`GET`, pipeline of 16",
-    "set": "`SET`",
-    "set-pipelined": "`SET`, pipeline of 16",
-    "hget": "`HGET`",
-    "hset": "`HSET`",
-    "zadd": "`ZADD`",
-    "increx": "`INCREX`",
-    "limiter": "rate limiter",
-    "job-script": "job script",
-}
-JSON_INSTRUCTIONS = {"get": "`JSON.GET`", "set": "`JSON.SET`", "incr": "`JSON.NUMINCRBY`", "append": "`JSON.ARRAPPEND`"}
-
 
 class Sample(NamedTuple):
     """Requests a second, their latencies, and what one request costs the leader, or all processes together."""
@@ -127,19 +112,3 @@ def failover(results):
         times, elections = zip(*pairs)
         rows.append([row, *(f"{1000 * of(times):,.0f}" for of in (statistics.median, min, max)), f"{statistics.fmean(elections):.1f}"])
     return table(["the leader", "median", "min", "max", "terms per failover"], rows)
-
-
-def instructions(recorded):
-    def cell(name, role):
-        count = recorded[name][role]
-        return f"{round(count, -3 if count >= 100_000 else -2):,}"
-
-    roles = ("leader", "follower")
-    sizes = {"small": "1 KB", "large": "10 MB"}
-    plain = [[title, *(cell(name, role) for role in roles)] for name, title in INSTRUCTIONS.items()]
-    documents = [[title, *(cell(f"json-{name}-{size}", role) for role in roles for size in sizes)]
-                 for name, title in JSON_INSTRUCTIONS.items()]
-    return {
-        "instructions": table(["request", *roles], plain),
-        "json-instructions": table(["request", *(f"{role}, {size}" for role in roles for size in sizes.values())], documents),
-    }

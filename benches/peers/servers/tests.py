@@ -188,7 +188,7 @@ class Page(unittest.TestCase):
             page.read_table(text, "## One")
 
     def test_the_manual_has_every_place(self):
-        main = "lost-writes resumed-writes noticed run instructions json-instructions throughput latency zones leases failover"
+        main = "lost-writes resumed-writes noticed syncs run throughput latency leases failover"
         for path, names in ("docs/benchmarks.md", main), ("README.md", "speed"), ("benches/peers/README.md", "costs"):
             text = page.replaced((lost_writes.ROOT / path).read_text("utf-8"), dict.fromkeys(names.split(), "NEW TABLE"))
             self.assertEqual(text.count("NEW TABLE"), len(names.split()))
