@@ -98,7 +98,7 @@ fn doctor_warns_of_a_queue_that_can_be_evicted() {
     let cluster = Cluster::start_one_from_init();
     let warns = |requests| {
         assert!(!cluster.connect(1).ask_all(&several(requests)).iter().any(|reply| reply.is_error()));
-        let report = cluster.run_tool(1, &["doctor", "--production"]);
+        let report = cluster.run_tool(1, &["doctor", "--production", "--addr", &cluster.address(1)]);
         String::from_utf8_lossy(&report.stdout).contains("allkeys-lru can evict queue:*, which looks like Sidekiq")
     };
     assert!(!warns("LPUSH queue:default job; CONFIG SET maxmemory-databases 1=allkeys-lru"));

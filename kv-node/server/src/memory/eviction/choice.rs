@@ -38,7 +38,7 @@ impl Round {
                 excess_bytes = excess_bytes.saturating_sub(own_bytes);
             }
         }
-        // A full database may need further rounds. Until then apply would evict the surplus of others.
+        // While a full database needs further rounds, apply would evict the surplus of others.
         let may_want_surplus = wanted.is_empty();
         for victims in Victims::OF_STORE {
             if let Some(count) = victims_count(store, victims, excess_bytes) {
