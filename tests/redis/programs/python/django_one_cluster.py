@@ -4,10 +4,9 @@ import django
 from django.conf import settings
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import cache
+from failover import URL, kill_leader, start_workers, wait_until
 from redis import Redis
 from rq import Queue, Worker
-
-from failover import URL, kill_leader, start_workers, wait_until
 
 CACHE_BYTES = 4 << 20
 PAGE = "p" * 10_000
