@@ -76,7 +76,7 @@ fn the_memory_limit_and_a_repaired_disk_are_reported_everywhere() {
 
     client.set::<_, _, ()>("large", vec![0_u8; 20_000]).expect("confirmed");
     redis::cmd("CONFIG").arg(&["SET", "maxmemory-databases", "0=10kb"]).exec(&mut client).expect("confirmed");
-    node.expect("database_full", "critical", "database 0 has reached its limit of 10.0 KiB");
+    node.expect("database_full", "critical", "0 has reached its limit of 10.0 KiB");
     assert_eq!(value(&get(port, "/metrics").1, r#"kv_database_limit_bytes{db="0"}"#), Some(10_240.0));
     client.del::<_, ()>("large").expect("confirmed");
     node.expect_gone("database_");

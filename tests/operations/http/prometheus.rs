@@ -149,6 +149,7 @@ fn the_dashboard_shows_a_running_cluster() {
             // What several panels show needs requests, errors among them.
             redis::cmd("SET").arg("key").arg("value").exec(&mut client).map_err(|error| error.to_string())?;
             redis::cmd("INCR").arg("key").exec(&mut client).expect_err("it is no number");
+            redis::cmd("GET").arg("key").exec(&mut client).map_err(|error| error.to_string())?;
             let series = server.query(&expression)?;
             let has_numbers = |one: &Value| one["value"][1].as_str().is_some_and(|number| number != "NaN");
             if series.is_empty() || !series.iter().any(has_numbers) {
@@ -184,6 +185,10 @@ fn the_dashboard_shows_every_shard() {
         port
     });
     await_all_slots(&shards);
+    // A database has metrics only while it is in use.
+    for (shard, key) in shards.iter().zip(["b", "a"]) {
+        redis::cmd("SET").arg(key).arg("value").exec(&mut shard.client(1)).expect("the shard has its slot");
+    }
     deploy::check(&get(ports[0], "/metrics").1);
     let server = Prometheus::start(&[("kv/shard-1", &ports[..1]), ("kv/shard-2", &ports[1..])]);
     let panels = deploy::panels();
