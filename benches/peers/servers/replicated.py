@@ -210,7 +210,10 @@ class Kv(Machines):
         peers = self.route_peers(machine)
         serve = serve_command(binary(ROOT), machine, self.directory(machine, "kv"), f"{address(machine)}:{PORT}",
                               f"0.0.0.0:{PEER_PORTS + machine}", {other: f"{ip}:{PEER_PORTS + other}" for other, ip in peers.items()})
-        return [[*serve, "--drop-in"]]
+        key = self.place / "cluster.key"
+        if not key.exists():
+            subprocess.run([binary(ROOT), "keygen", key], check=True, capture_output=True)
+        return [[*serve, "--drop-in", f"--cluster-key-file={key}"]]
 
     def ask(self, machine, command):
         return ask(machine, command)
