@@ -392,10 +392,21 @@ impl<W: Workload> Simulation<W> {
         {
             trace::arrival(self.now, node, &event);
             running.deliver(event);
-            if self.machines[node].paused_until <= self.now {
+            if self.machines[node].paused_until <= self.now && !self.arrives_message(node, life) {
                 self.run_turns(node);
             }
         }
+    }
+
+    /// Whether the next event is a message for this process, at this time. Such messages share a
+    /// turn, like those of one read from a socket.
+    fn arrives_message(&self, node: usize, life: u64) -> bool {
+        self.events.first_key_value().is_some_and(|((at, _), next)| match next {
+            Event::Arrive { node: to, life: to_life, event } => {
+                (*at, *to, *to_life) == (self.now, node, life) && matches!(**event, PeerEvent::Message { .. })
+            }
+            _ => false,
+        })
     }
 
     fn use_disk(&mut self, node: usize, life: u64) {
