@@ -92,7 +92,7 @@ pub(crate) enum NodeEvent {
     SessionReplaced { nonce: u64 },
     /// The log lacks a command of this process: send the unanswered ones again.
     Resend,
-    /// Commands of this process were answered while the event loop waited for that.
+    /// Commands or a writing call of this process were answered, which the event loop may wait for.
     Answered,
     /// The announced requests have come, for which the event loop holds a commit.
     Announced,

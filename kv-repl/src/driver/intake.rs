@@ -11,11 +11,16 @@
 //!   task B   (in this commit) .......... submits, announces the next ....... is idle
 //! ```
 //!
+//! On a follower, such a task may call the leader instead, whose program appends the commands. The
+//! intake is closed during that [call](WritingCall) too, so the next ones leave together.
+//!
 //! An announcement counts at the end of one period only, and the hold is short. None of this
 //! matters for safety: a batch that is late only takes the commit after.
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -27,6 +32,8 @@ use crate::driver::events::{CoreSender, NodeEvent};
 pub struct Intake {
     state: Mutex<State>,
     opened: Notify,
+    begun_calls_count: AtomicU64,
+    ended_calls_count: AtomicU64,
 }
 
 #[derive(Default)]
@@ -54,6 +61,14 @@ pub struct Announcement {
     intake: Arc<Intake>,
     period: u64,
     is_waiting: bool,
+}
+
+/// Makes a call to the leader count like a commit of this node. Drop it when the call has ended.
+#[must_use = "dropping it ends the call"]
+#[derive(Debug)]
+pub struct WritingCall {
+    intake: Arc<Intake>,
+    core: CoreSender,
 }
 
 impl State {
@@ -89,6 +104,16 @@ impl Intake {
     /// Whether announced requests have yet to come since the intake has opened.
     pub(crate) fn awaits_requests(&self) -> bool {
         self.state.lock().hold.is_some()
+    }
+
+    pub(crate) fn begin_call(self: &Arc<Self>, core: &CoreSender) -> WritingCall {
+        self.begun_calls_count.fetch_add(1, Relaxed);
+        WritingCall { intake: Arc::clone(self), core: core.clone() }
+    }
+
+    /// How many writing calls have ended, and how many have begun.
+    pub(crate) fn calls_counts(&self) -> (u64, u64) {
+        (self.ended_calls_count.load(Relaxed), self.begun_calls_count.load(Relaxed))
     }
 
     /// Waits until the intake opens, for half a second at most, and announces requests for then.
@@ -146,6 +171,13 @@ impl Drop for Announcement {
         if let Some(hold) = state.end_hold_if_complete() {
             hold.core.tell(NodeEvent::Announced);
         }
+    }
+}
+
+impl Drop for WritingCall {
+    fn drop(&mut self) {
+        self.intake.ended_calls_count.fetch_add(1, Relaxed);
+        self.core.tell(NodeEvent::Answered);
     }
 }
 

@@ -18,8 +18,8 @@
 //! Other clients would only pay for a further wake-up. So a connection counts as shared only after
 //! input has arrived behind one of its writes.
 //!
-//! If a disk stalls, the refusal of a write on such a connection comes up to half a second later. A
-//! script on a follower is a call to the leader, so the requests behind it wait for its reply.
+//! On a follower, a batch with a script is a call to the leader, and counts like a commit. If a
+//! disk stalls, the refusal of a write on a shared connection comes up to half a second later.
 //!
 //! | instead | why not |
 //! |---|---|
@@ -34,7 +34,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
 use kv_repl::Role;
-use kv_repl::unstable::{Announcement, Intake, intake_of};
+use kv_repl::unstable::{Announcement, Intake, WritingCall, begin_writing_call, intake_of};
 
 use super::Session;
 use super::input::Received;
@@ -51,6 +51,8 @@ pub(super) struct Sharing {
     announcement: Option<Announcement>,
     /// Present if the batch that is about to run gets its outcomes from this intake's next commit.
     joins: Option<Arc<Intake>>,
+    /// Present if that batch calls the leader.
+    call: Option<WritingCall>,
 }
 
 impl Sharing {
@@ -68,6 +70,7 @@ impl Sharing {
             } else if polled.is_pending() {
                 self.announcement.take_if(|announcement| announcement.is_due());
             }
+            self.call.take_if(|_| polled.is_ready());
             polled
         })
     }
@@ -106,11 +109,11 @@ impl<S: ClientStream> Session<S> {
             }
         }
 
-        // A follower's scripts are calls to the leader, and no part of the follower's commits.
         let is_script =
             |request: &OwnedRequest| request.get().command.is_some_and(|command| command.group == Group::Scripting);
-        let joins = node.backend.role() == Role::Leader || !received.requests.iter().any(is_script);
-        self.sharing.joins = joins.then(|| Arc::clone(intake_of(replica)));
+        let calls = node.backend.role() != Role::Leader && received.requests.iter().any(is_script);
+        self.sharing.call = calls.then(|| begin_writing_call(replica));
+        self.sharing.joins = Some(Arc::clone(intake_of(replica)));
     }
 
     /// Looks for input behind a batch of writes. Call this before the client can have its replies.

@@ -104,15 +104,19 @@ fn the_reads_of_a_crowd_share_a_round_trip() {
 #[test]
 fn a_write_on_a_shared_connection_makes_the_next_sync() {
     play(NEAR, |scene, Routes { leader, follower }| async move {
-        let rows: [(&str, Route, &[&str]); 5] = [
+        let rows: [(&str, Route, &[&str]); 6] = [
             ("leader", leader, &[WRITE, READ, WRITE]),
             ("follower", follower, &[WRITE, READ, WRITE]),
             ("only scripts", leader, &[SCRIPT]),
             ("scripts and writes", leader, &[SCRIPT, WRITE, WRITE, READ, WRITE]),
+            ("a follower's scripts and writes", follower, &[SCRIPT, WRITE, WRITE, READ, WRITE]),
             ("proxy", Route::Proxy, &[WRITE]),
         ];
         for (name, route, requests) in rows {
             assert_within(name, longest_wait_on_shared_connections(&scene, route, requests).await, SYNC, 2.1);
         }
+        // The leader cannot tell that these are shared, so a round may wait for them in vain.
+        let wait = longest_wait_on_shared_connections(&scene, follower, &[SCRIPT]).await;
+        assert_within("only scripts on a follower", wait, SYNC, 3.1);
     });
 }

@@ -11,6 +11,7 @@
 //! peer are lost. An answer that comes later finds no call with its id, and is ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,10 +21,12 @@ use tokio::sync::{Semaphore, oneshot};
 use super::Task;
 use crate::driver::error::CallError;
 use crate::driver::events::{NodeEvent, ProgramCall};
+use crate::driver::intake::Announcement;
 use crate::driver::rescue::calls::{Party, is_call};
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::driver::transfer_call;
 use crate::message::{CALL_BYTES_MAX, Call, CallRefusal, CallReply, Message};
+use crate::raft::Role;
 use crate::types::{Member, NodeId};
 
 /// Most KiB of requests that this node's program answers at a time. A short request counts as
@@ -51,6 +54,8 @@ type Reply = oneshot::Sender<Result<Bytes, CallError>>;
 /// The calls that this node has sent and answers at the moment.
 pub(crate) struct Calls {
     last_id: u64,
+    /// The calls that leave at the end of this turn, or of a follower's hold.
+    pub(super) unsent: Vec<ProgramCall>,
     waiting: BTreeMap<u64, (Member, Reply)>,
     /// The number of waiting calls at which those that the program has given up are removed.
     waiting_max: usize,
@@ -67,8 +72,8 @@ impl Calls {
     /// so a late answer to an earlier process matches no call of this one.
     pub(crate) fn new(nonce: u64) -> Calls {
         let answering = Arc::new(Semaphore::new(ANSWERING_KIB));
-        let (waiting, greeted, held) = Default::default();
-        Calls { last_id: nonce, waiting, waiting_max: 64, answering, greeted, held, held_kib: 0 }
+        let (unsent, waiting, greeted, held) = Default::default();
+        Calls { last_id: nonce, unsent, waiting, waiting_max: 64, answering, greeted, held, held_kib: 0 }
     }
 
     /// Notes a call to `to`, and returns the message.
@@ -132,12 +137,21 @@ fn room_of(reply: &CallReply) -> usize {
 }
 
 impl<S: StateMachine, R: LogReader> Task<S, R> {
+    /// During a [hold](super::intake_gate), a follower's calls wait, so that they arrive together.
+    pub(super) fn pump_calls(&mut self, now: Duration) {
+        if self.raft.role() == Role::Leader || !self.intake.is_holding() {
+            for call in mem::take(&mut self.calls.unsent) {
+                self.call(now, call);
+            }
+        }
+    }
+
     /// Sends a request of this node's program to that of another node, or to itself.
     pub(super) fn call(&mut self, now: Duration, call: ProgramCall) {
         let ProgramCall { to, request, reply } = call;
         let me = self.raft.me().id;
         if to == me {
-            return self.answer_call(me, request, |answer| drop(reply.send(answer.map_err(CallError::from))));
+            return self.answer_call(me, request, None, |answer| drop(reply.send(answer.map_err(CallError::from))));
         }
         if self.raft.leader() == Some(to) {
             // A quiet follower would not notice that its leader fails to answer.
@@ -158,10 +172,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let _ = reply.send(Err(refusal));
     }
 
-    pub(super) fn handle_call(&self, from: Member, call: Call) {
+    pub(super) fn handle_call(&mut self, now: Duration, from: Member, call: Call) {
+        let leads = self.raft.role() == Role::Leader;
+        let announcement = if leads { self.intake.hold_for_call(now, self.origin.is_idle()) } else { None };
         let core = self.core.clone();
         let id = call.id;
-        self.answer_call(from.id, call.request, move |answer| {
+        self.answer_call(from.id, call.request, announcement, move |answer| {
             // Meanwhile the other node may have another address, and so another link.
             core.tell(NodeEvent::CallAnswered { to: from, reply: CallReply { id, answer } });
         });
@@ -180,11 +196,13 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.calls.take_held(to).into_iter().for_each(|reply| self.send(to, Message::CallReply(reply)));
     }
 
-    /// Has this node's program answer a request, in a task of its own.
+    /// Has this node's program answer a request, in a task of its own. The announcement lasts until
+    /// the program first waits.
     fn answer_call(
         &self,
         from: NodeId,
         request: Bytes,
+        announcement: Option<Announcement>,
         reply: impl FnOnce(Result<Bytes, CallRefusal>) + Send + 'static,
     ) {
         if let Some(party) = is_call(&request).then(|| Party::of(&self.shared, &self.core)).flatten() {
@@ -201,7 +219,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             return reply(Err(CallRefusal::Busy));
         };
         self.peer_set.spawn(Box::pin(async move {
-            let answer = handler(from, request).await;
+            let (answer, ()) = futures::join!(handler(from, request), async { drop(announcement) });
             reply(if answer.len() <= CALL_BYTES_MAX { Ok(answer) } else { Err(CallRefusal::NoAnswer) });
             drop(room);
         }));

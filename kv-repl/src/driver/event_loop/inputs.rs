@@ -87,7 +87,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 let _ = reply.send(());
             }
             NodeEvent::Lock(number, step) => self.handle_lock_step(now, number, step),
-            NodeEvent::Call(call) => self.call(now, call),
+            NodeEvent::Call(call) => self.calls.unsent.push(call),
             NodeEvent::AskLeader { request, reply } => self.ask_leader(now, request, reply),
             // The callers of these three requests may have given up.
             NodeEvent::RequestMember { id, wanted, reply } => drop(reply.send(self.propose_member(now, id, wanted))),
@@ -202,7 +202,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             PeerEvent::Message { message: Message::Removed(notice), .. } => self.handle_removal(&notice),
             PeerEvent::Message { from, message: Message::Call(call) } => match Notice::decode(&call.request) {
                 Some((term, notice)) => self.handle_notice(now, from, term, notice),
-                None => self.handle_call(from, call),
+                None => self.handle_call(now, from, call),
             },
             PeerEvent::Message { from, message: Message::CallReply(reply) } => self.calls.answered(from, reply),
             PeerEvent::Message { from, message: Message::HeldBlocks(held) } => {
@@ -273,7 +273,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             debug!(%from, "ignored forwarded commands: the restored cluster is still bootstrapping");
         } else if self.shared.is_halted() {
             debug!(%from, "ignored forwarded commands: this node has halted");
-        } else if self.lock.holds_writes() {
+        } else if self.holds_forwarded() || self.lock.has_held() {
             self.lock.hold(from, forward);
         } else {
             match self.propose_stamped(now, forward.proposals.iter().map(parts_of)) {

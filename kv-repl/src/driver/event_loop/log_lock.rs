@@ -88,6 +88,11 @@ impl LockState {
         self.held.push((from, forward));
     }
 
+    /// Whether writes of other nodes wait. Later ones must not overtake them.
+    pub(super) fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
     /// When the lock lapses.
     pub(super) fn deadline(&self) -> Option<Duration> {
         if let Stage::Granted(_, until) = self.stage { Some(until) } else { None }
@@ -125,10 +130,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.pass_held_writes(now);
     }
 
-    /// Ends a lock whose time or term is over.
+    /// Ends a lock whose time or term is over, and proposes the writes that need not wait any more.
     pub(super) fn expire_lock(&mut self, now: Duration) {
         match self.lock.stage {
-            Stage::Free => return,
             _ if self.raft.role() != Role::Leader || self.raft.term() != self.lock.term => {
                 self.lock.stage = Stage::Free
             }
@@ -138,8 +142,13 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.pass_held_writes(now);
     }
 
+    /// Whether the writes of other nodes wait, for a lock or for its announced request.
+    pub(super) fn holds_forwarded(&self) -> bool {
+        self.lock.holds_writes() || self.intake.holds_forwarded()
+    }
+
     fn pass_held_writes(&mut self, now: Duration) {
-        if !self.lock.holds_writes() {
+        if !self.holds_forwarded() {
             for (from, forward) in mem::take(&mut self.lock.held) {
                 self.handle_forward(now, from, forward);
             }

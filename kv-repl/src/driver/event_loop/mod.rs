@@ -416,6 +416,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.tell_epoch(now);
         self.raise_level(now);
         self.expire_lock(now);
+        self.pump_calls(now);
         self.pump_writes(now);
         self.mark_if_due(now);
         self.advance_clock(now);
@@ -441,7 +442,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.shared.await_answers();
             self.see_answers(now);
         }
+        self.intake.end_turn();
         self.grant_lock(now);
+        // These writes have been let go too late for this turn.
+        if self.lock.has_held() && !self.holds_forwarded() {
+            self.core.tell(NodeEvent::Answered);
+        }
         self.show_core();
     }
 
