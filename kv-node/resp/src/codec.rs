@@ -363,13 +363,18 @@ fn take_header(
     let (number, line_bytes) = match source[..] {
         [_, a @ b'0'..=b'9', b'\r', b'\n', ..] => (digit(a), 4),
         [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => (10 * digit(a) + digit(b), 5),
+        [_, a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            (100 * digit(a) + 10 * digit(b) + digit(c), 6)
+        }
         _ => return take_long_header(source, too_long, invalid),
     };
     source.advance(line_bytes);
     Ok(Some(number))
 }
 
-/// The same for a line that is longer than most, incomplete or invalid.
+/// The same for a line that is longer than most, incomplete or invalid. Inlined, it would
+/// keep its caller from being inlined.
+#[inline(never)]
 fn take_long_header(
     source: &mut BytesMut,
     too_long: ProtocolError,

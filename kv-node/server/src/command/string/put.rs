@@ -246,7 +246,7 @@ fn put(
     condition: Condition<'_>,
     deadline: Expiry,
     want_previous: bool,
-    reply: fn(Outcome) -> Frame,
+    reply: impl FnOnce(Outcome) -> Frame + Send + 'static,
 ) -> Result<Action, CommandError> {
     if key.len() > KEY_BYTES_MAX && matches!(condition, Condition::IfPresent | Condition::IfValue(_)) {
         // Such a key cannot exist, and these conditions do not create one.
