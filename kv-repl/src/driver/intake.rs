@@ -18,9 +18,8 @@
 //! matters for safety: a batch that is late only takes the commit after.
 
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::mem;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -32,8 +31,8 @@ use crate::driver::events::{CoreSender, NodeEvent};
 pub struct Intake {
     state: Mutex<State>,
     opened: Notify,
-    begun_calls_count: AtomicU64,
-    ended_calls_count: AtomicU64,
+    /// The writing calls that the event loop has not seen yet.
+    new_calls: Mutex<Weak<CallGroup>>,
 }
 
 #[derive(Default)]
@@ -67,9 +66,12 @@ pub struct Announcement {
 #[must_use = "dropping it ends the call"]
 #[derive(Debug)]
 pub struct WritingCall {
-    intake: Arc<Intake>,
-    core: CoreSender,
+    _group: Arc<CallGroup>,
 }
+
+/// Writing calls that leave together. It ends with the last of them.
+#[derive(Debug)]
+pub(crate) struct CallGroup(CoreSender);
 
 impl State {
     fn end_hold_if_complete(&mut self) -> Option<Hold> {
@@ -106,14 +108,16 @@ impl Intake {
         self.state.lock().hold.is_some()
     }
 
-    pub(crate) fn begin_call(self: &Arc<Self>, core: &CoreSender) -> WritingCall {
-        self.begun_calls_count.fetch_add(1, Relaxed);
-        WritingCall { intake: Arc::clone(self), core: core.clone() }
+    pub(crate) fn begin_call(&self, core: &CoreSender) -> WritingCall {
+        let mut new_calls = self.new_calls.lock();
+        let group = new_calls.upgrade().unwrap_or_else(|| Arc::new(CallGroup(core.clone())));
+        *new_calls = Arc::downgrade(&group);
+        WritingCall { _group: group }
     }
 
-    /// How many writing calls have ended, and how many have begun.
-    pub(crate) fn calls_counts(&self) -> (u64, u64) {
-        (self.ended_calls_count.load(Relaxed), self.begun_calls_count.load(Relaxed))
+    /// The writing calls that have begun since the last look.
+    pub(crate) fn take_calls(&self) -> Weak<CallGroup> {
+        mem::take(&mut self.new_calls.lock())
     }
 
     /// Waits until the intake opens, for half a second at most, and announces requests for then.
@@ -174,10 +178,9 @@ impl Drop for Announcement {
     }
 }
 
-impl Drop for WritingCall {
+impl Drop for CallGroup {
     fn drop(&mut self) {
-        self.intake.ended_calls_count.fetch_add(1, Relaxed);
-        self.core.tell(NodeEvent::Answered);
+        self.0.tell(NodeEvent::Answered);
     }
 }
 

@@ -86,6 +86,11 @@ impl Pace {
         }
     }
 
+    /// Whether it expects no answer.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.unanswered.is_none()
+    }
+
     /// How long the last answer took, if it came soon.
     pub(crate) fn round(&self) -> Option<Duration> {
         Some(self.answer_time).filter(|time| *time < SOON)

@@ -138,8 +138,12 @@ fn room_of(reply: &CallReply) -> usize {
 
 impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// During a [hold](super::intake_gate), a follower's calls wait, so that they arrive together.
+    pub(super) fn has_due_calls(&self) -> bool {
+        !self.calls.unsent.is_empty() && (self.raft.role() == Role::Leader || !self.intake.is_holding())
+    }
+
     pub(super) fn pump_calls(&mut self, now: Duration) {
-        if self.raft.role() == Role::Leader || !self.intake.is_holding() {
+        if self.has_due_calls() {
             for call in mem::take(&mut self.calls.unsent) {
                 self.call(now, call);
             }
@@ -147,7 +151,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     /// Sends a request of this node's program to that of another node, or to itself.
-    pub(super) fn call(&mut self, now: Duration, call: ProgramCall) {
+    fn call(&mut self, now: Duration, call: ProgramCall) {
         let ProgramCall { to, request, reply } = call;
         let me = self.raft.me().id;
         if to == me {
@@ -173,8 +177,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     pub(super) fn handle_call(&mut self, now: Duration, from: Member, call: Call) {
+        let is_idle = self.origin.is_idle() && !self.has_queued_writes && !self.lock.has_held();
         let leads = self.raft.role() == Role::Leader;
-        let announcement = if leads { self.intake.hold_for_call(now, self.origin.is_idle()) } else { None };
+        let announcement = if leads { self.intake.hold_for_call(now, is_idle) } else { None };
         let core = self.core.clone();
         let id = call.id;
         self.answer_call(from.id, call.request, announcement, move |answer| {

@@ -262,6 +262,14 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// Proposes the commands of another node's clients. If that fails, the other node sends them
     /// again.
     pub(super) fn handle_forward(&mut self, now: Duration, from: Member, forward: Forward) {
+        if self.raft.role() == Role::Leader && (self.holds_forwarded() || self.lock.has_held()) {
+            self.lock.hold(from, forward);
+        } else {
+            self.propose_forwarded(now, from, &forward);
+        }
+    }
+
+    pub(super) fn propose_forwarded(&mut self, now: Duration, from: Member, forward: &Forward) {
         if forward.term != self.raft.term() || self.raft.role() != Role::Leader {
             debug!(%from, "ignored forwarded commands: this node is not the leader of their term");
         } else if let Some(proposal) = forward.proposals.iter().find(|proposal| !kind::is_forwarded(proposal.kind)) {
@@ -273,8 +281,6 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             debug!(%from, "ignored forwarded commands: the restored cluster is still bootstrapping");
         } else if self.shared.is_halted() {
             debug!(%from, "ignored forwarded commands: this node has halted");
-        } else if self.holds_forwarded() || self.lock.has_held() {
-            self.lock.hold(from, forward);
         } else {
             match self.propose_stamped(now, forward.proposals.iter().map(parts_of)) {
                 Ok(last) => self.raft.hurry(from, last.index),

@@ -9,11 +9,11 @@
 //! leader, the forwarded writes behind a call wait for the next hold, and an idle leader begins
 //! one. Otherwise they would take a commit of their own, for which the lock of the log would wait.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::driver::events::CoreSender;
-use crate::driver::intake::{Announcement, Intake};
+use crate::driver::intake::{Announcement, CallGroup, Intake};
 use crate::raft::Pace;
 
 /// After this time, the tasks that wait go on, so that the timeouts of their writes begin.
@@ -25,11 +25,9 @@ pub(super) struct IntakeGate {
     intake: Arc<Intake>,
     core: CoreSender,
     stage: Stage,
-    /// Whether there has been a hold since the last turn that could take writes.
-    has_held: bool,
-    /// The pace of the writing calls, and how many of them it knows.
-    calls: Pace,
-    calls_count: u64,
+    /// The last writing calls whose time is measured, and the pace of such calls.
+    calls: Weak<CallGroup>,
+    pace: Pace,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,13 +40,13 @@ enum Stage {
 
 impl IntakeGate {
     pub(super) fn new(intake: Arc<Intake>, core: CoreSender) -> IntakeGate {
-        IntakeGate { intake, core, stage: Stage::Open, has_held: false, calls: Pace::default(), calls_count: 0 }
+        IntakeGate { intake, core, stage: Stage::Open, calls: Weak::new(), pace: Pace::default() }
     }
 
     /// Takes the next step. The node `is_idle` if all of its commands have outcomes.
     pub(super) fn follow(&mut self, now: Duration, must_wait: bool, is_idle: bool) {
-        let has_calls = self.follow_calls(now);
-        let (must_wait, is_idle) = (must_wait || self.calls.must_wait(now), is_idle && !has_calls);
+        self.follow_calls(now);
+        let (must_wait, is_idle) = (must_wait || self.pace.must_wait(now), is_idle && self.pace.is_idle());
         self.stage = match self.stage {
             Stage::Open | Stage::Holding { .. } if must_wait => {
                 self.intake.close();
@@ -68,37 +66,41 @@ impl IntakeGate {
         };
     }
 
-    /// Returns whether writing calls are under way.
-    fn follow_calls(&mut self, now: Duration) -> bool {
-        let (ended_count, begun_count) = self.intake.calls_counts();
-        // Those of a hold have yet to leave. Later ones must not keep the intake closed.
-        if self.stage == Stage::Open && begun_count > self.calls_count {
-            self.calls_count = begun_count;
-            self.calls.sent(now, begun_count);
+    fn follow_calls(&mut self, now: Duration) {
+        if self.calls.strong_count() == 0 {
+            self.pace.answered(now, 0);
         }
-        self.calls.answered(now, ended_count);
-        self.calls.give_up_late(now);
-        begun_count > ended_count
+        self.pace.give_up_late(now);
+
+        // Those of a hold have yet to leave.
+        if self.is_holding() {
+            return;
+        }
+        // Calls that have not waited for the intake must not keep it closed.
+        let calls = self.intake.take_calls();
+        if calls.strong_count() > 0 && self.stage == Stage::Open && self.pace.is_idle() {
+            self.calls = calls;
+            self.pace.sent(now, 0);
+        }
     }
 
     /// Holds the next commit until the program has seen a call, and has asked for the lock if that
-    /// needs it. Writes go between two holds, so that a stream of calls cannot starve them.
+    /// needs it. The node `is_idle` only if no write waits, so that calls cannot starve writes.
     pub(super) fn hold_for_call(&mut self, now: Duration, is_idle: bool) -> Option<Announcement> {
-        let announcement = self.intake.announce();
         match &mut self.stage {
-            Stage::Open if is_idle && !self.has_held => {
+            Stage::Open if is_idle => {
+                // In a period of its own, the hold waits for no outdated announcement.
+                self.intake.close();
+                let announcement = self.intake.announce();
                 self.intake.open(true, &self.core);
                 self.stage = Stage::Holding { until: now + HOLD_TIME_MAX };
+                return Some(announcement);
             }
+            Stage::Open | Stage::Stalled => return None,
             Stage::Closed { has_call, .. } => *has_call = true,
             Stage::Holding { .. } => {}
-            Stage::Open | Stage::Stalled => return None,
         }
-        Some(announcement)
-    }
-
-    pub(super) fn end_turn(&mut self) {
-        self.has_held = self.is_holding();
+        Some(self.intake.announce())
     }
 
     /// Handles the event that the announced requests have come. Returns whether that has ended a
@@ -124,7 +126,7 @@ impl IntakeGate {
 
     pub(super) fn deadline(&self) -> Option<Duration> {
         match self.stage {
-            Stage::Closed { until, .. } => Some(self.calls.deadline().map_or(until, |late| late.min(until))),
+            Stage::Closed { until, .. } => Some(self.pace.deadline().map_or(until, |late| late.min(until))),
             Stage::Holding { until } => Some(until),
             Stage::Open | Stage::Stalled => None,
         }
@@ -186,25 +188,36 @@ mod tests {
         gate.follow(NOW, false, true);
         assert!(is_open(&intake));
 
+        let _slow = intake.begin_call(&core);
         gate.follow(NOW, false, true);
-        let late = gate.deadline().expect("the later call is under way");
+        let late = gate.deadline().expect("a call is under way");
         assert!(late < NOW + CLOSED_TIME_MAX);
         gate.follow(late, false, true);
         assert!(is_open(&intake));
+
+        // The first quick answer lets calls wait again, but not for the slow one.
+        for closes in [false, true] {
+            let quick = intake.begin_call(&core);
+            gate.follow(late, false, true);
+            assert_eq!(is_open(&intake), !closes);
+            drop(quick);
+            gate.follow(late, false, true);
+            assert!(is_open(&intake));
+        }
     }
 
     #[test]
-    fn calls_begin_no_hold_in_the_turn_that_ends_one() {
-        let mut gate = IntakeGate::new(Arc::default(), CoreSender::channel().0);
-        let announcements = [gate.hold_for_call(NOW, true), gate.hold_for_call(NOW, true)];
-        gate.end_turn();
-        assert!(announcements.iter().all(Option::is_some) && !gate.end_hold());
+    fn calls_hold_an_idle_leader_only_until_the_program_has_seen_them() {
+        let intake = Arc::<Intake>::default();
+        let mut gate = IntakeGate::new(Arc::clone(&intake), CoreSender::channel().0);
+        let _outdated = intake.announce();
+        assert!(gate.hold_for_call(NOW, false).is_none() && !gate.holds_forwarded());
 
-        drop(announcements);
-        assert!(gate.end_hold());
-        assert!(gate.hold_for_call(NOW, true).is_none() && !gate.is_holding());
-        gate.end_turn();
-        assert!(gate.hold_for_call(NOW, true).is_some() && gate.is_holding());
+        let mut announcements = vec![gate.hold_for_call(NOW, true), gate.hold_for_call(NOW, false)];
+        announcements.remove(0);
+        assert!(!gate.end_hold() && gate.holds_forwarded());
+        announcements.clear();
+        assert!(gate.end_hold() && !gate.holds_forwarded());
     }
 
     #[test]

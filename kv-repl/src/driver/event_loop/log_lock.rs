@@ -116,6 +116,7 @@ impl LockState {
 
 impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(super) fn handle_lock_step(&mut self, now: Duration, number: u64, step: LockStep) {
+        let was_locked = self.lock.holds_writes();
         match step {
             LockStep::Request { hold_max, behind, reply } => {
                 self.lock.requests.push_back(Request { number, hold_max, behind, reply });
@@ -127,11 +128,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 }
             }
         }
-        self.pass_held_writes(now);
+        self.pass_held_writes(now, was_locked);
     }
 
     /// Ends a lock whose time or term is over, and proposes the writes that need not wait any more.
     pub(super) fn expire_lock(&mut self, now: Duration) {
+        let was_locked = self.lock.holds_writes();
         match self.lock.stage {
             _ if self.raft.role() != Role::Leader || self.raft.term() != self.lock.term => {
                 self.lock.stage = Stage::Free
@@ -139,7 +141,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             Stage::Granted(granted, until) if now >= until => self.lock.stage = Stage::Lapsed(granted),
             _ => {}
         }
-        self.pass_held_writes(now);
+        self.pass_held_writes(now, was_locked);
     }
 
     /// Whether the writes of other nodes wait, for a lock or for its announced request.
@@ -147,10 +149,11 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.lock.holds_writes() || self.intake.holds_forwarded()
     }
 
-    fn pass_held_writes(&mut self, now: Duration) {
-        if !self.holds_forwarded() {
+    /// After a lock they wait for nothing else, so that locks and calls cannot starve them in turn.
+    fn pass_held_writes(&mut self, now: Duration, was_locked: bool) {
+        if !self.holds_forwarded() || was_locked && !self.lock.holds_writes() {
             for (from, forward) in mem::take(&mut self.lock.held) {
-                self.handle_forward(now, from, forward);
+                self.propose_forwarded(now, from, &forward);
             }
         }
     }

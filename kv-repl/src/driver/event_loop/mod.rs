@@ -172,6 +172,8 @@ pub(crate) struct Task<S: StateMachine, R: LogReader> {
     origin: Origin,
     lock: LockState,
     reads: Reads,
+    /// Whether writes of this node's clients were waiting when the turn began.
+    has_queued_writes: bool,
     batches: Batches,
     intake: IntakeGate,
     returning: Returning,
@@ -218,6 +220,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             origin: Origin::new(node.me.id, nonce),
             lock: LockState::default(),
             reads: Reads::default(),
+            has_queued_writes: false,
             batches: Batches::default(),
             returning: Returning::default(),
             calls: Calls::new(nonce),
@@ -325,6 +328,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         turn: &mut Turn<S::Outcome>,
         submissions: &mut mpsc::Receiver<Submission<S::Outcome>>,
     ) -> ControlFlow<Option<String>> {
+        self.has_queued_writes = !turn.submissions.is_empty() || !submissions.is_empty();
         for event in turn.events.drain(..) {
             match event {
                 NodeEvent::Stop => return ControlFlow::Break(None),
@@ -442,10 +446,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.shared.await_answers();
             self.see_answers(now);
         }
-        self.intake.end_turn();
         self.grant_lock(now);
-        // These writes have been let go too late for this turn.
-        if self.lock.has_held() && !self.holds_forwarded() {
+        // These have been let go too late for this turn.
+        if self.lock.has_held() && !self.holds_forwarded() || self.has_due_calls() {
             self.core.tell(NodeEvent::Answered);
         }
         self.show_core();
