@@ -9,7 +9,7 @@
 
 use std::io::{ErrorKind, Read};
 
-use super::super::checksum::crc64_after;
+use super::super::checksum::Checksum;
 use super::{Cause, ReadError};
 
 /// Longest string that is held in memory. It is above the longest value, because a string may pack
@@ -21,7 +21,7 @@ const STEP_BYTES: usize = 64 << 10;
 pub(crate) struct Input<'a> {
     source: &'a mut dyn Read,
     offset: u64,
-    checksum: u64,
+    checksum: Checksum,
     /// How many more bytes compressed strings may expand to.
     budget_bytes: u64,
 }
@@ -32,7 +32,7 @@ impl<'a> Input<'a> {
     }
 
     pub(crate) fn with_budget(source: &'a mut dyn Read, budget_bytes: u64) -> Input<'a> {
-        Input { source, offset: 0, checksum: 0, budget_bytes }
+        Input { source, offset: 0, checksum: Checksum::new(), budget_bytes }
     }
 
     pub(crate) fn offset(&self) -> u64 {
@@ -40,7 +40,7 @@ impl<'a> Input<'a> {
     }
 
     pub(crate) fn checksum(&self) -> u64 {
-        self.checksum
+        self.checksum.value()
     }
 
     pub(crate) fn corrupt(&self, what: &'static str) -> ReadError {
@@ -149,7 +149,7 @@ impl<'a> Input<'a> {
                 Err(error) => return Err(self.error(Cause::Io(error))),
             }
         }
-        self.checksum = crc64_after(self.checksum, buffer);
+        self.checksum.add(buffer);
         Ok(())
     }
 

@@ -8,20 +8,20 @@
 
 use std::io::{self, Write};
 
-use crate::crc64_after;
+use crate::checksum::Checksum;
 
 pub(crate) struct Encoder<'a> {
     out: &'a mut dyn Write,
-    sum: u64,
+    sum: Checksum,
 }
 
 impl<'a> Encoder<'a> {
     pub(crate) fn new(out: &'a mut dyn Write) -> Encoder<'a> {
-        Encoder { out, sum: 0 }
+        Encoder { out, sum: Checksum::new() }
     }
 
     pub(crate) fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.sum = crc64_after(self.sum, bytes);
+        self.sum.add(bytes);
         self.out.write_all(bytes)
     }
 
@@ -70,6 +70,6 @@ impl<'a> Encoder<'a> {
     }
 
     pub(crate) fn checksum(&mut self) -> io::Result<()> {
-        self.out.write_all(&self.sum.to_le_bytes())
+        self.out.write_all(&self.sum.value().to_le_bytes())
     }
 }
