@@ -9,6 +9,8 @@ use crate::storage::elements::Elements;
 use crate::storage::value::StoredValueRef;
 use crate::types::set::{SEARCHED_SOURCES_MAX, SetOperator};
 
+const SEARCHED_PACKED_MEMBERS_MAX: u64 = 16;
+
 /// How the scores of one member in several sets become one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Aggregate {
@@ -82,8 +84,10 @@ impl Combination<'_> {
         sources.sort_by_key(|(elements, _)| elements.len());
 
         let scoring = Scoring { aggregate: self.aggregate, is_union: self.operator == SetOperator::Union, counts };
-        // A search of every source for every member would be quadratic.
-        let is_of_many = scoring.is_union && sources.len() > SEARCHED_SOURCES_MAX;
+        // A search of every source for every member would be quadratic, as it is in packed ones.
+        let are_long_packed = sources.iter().all(|(elements, _)| matches!(elements, Elements::Packed(_)))
+            && sources.last().is_some_and(|(longest, _)| longest.len() > SEARCHED_PACKED_MEMBERS_MAX);
+        let is_of_many = scoring.is_union && (sources.len() > SEARCHED_SOURCES_MAX || are_long_packed);
         let table = if is_of_many { scoring.of_all(&sources, count_max) } else { None };
         if is_of_many && table.is_none() {
             return Ok(None);
@@ -168,7 +172,7 @@ mod tests {
         /// Many sources take other ways than a few, which must give the same members and bits.
         #[test]
         fn many_sources_combine_as_defined(
-            sets in vec(prop_oneof![4 => scores(24, 1..12), 1 => scores(255, 250..300)], 1..9),
+            sets in vec(prop_oneof![4 => scores(24, 1..12), 2 => scores(64, 30..60), 1 => scores(255, 250..300)], 1..9),
             operator in prop_oneof![Just(SetOperator::Union), Just(SetOperator::Difference)],
             count_max in prop_oneof![0u64..60, Just(u64::MAX)],
         ) {
