@@ -54,6 +54,8 @@ class Row(NamedTuple):
     command: list[str]
     requests_count: int = 6400
     pipeline: int = 1
+    # The row that makes its data. Without them, a row that is measured alone would cost less.
+    needs: str | None = None
 
 
 FILL = Row(["SET", KEY, VALUE], 20480, 16)
@@ -64,7 +66,7 @@ ROWS = {
     "get-pipelined": Row(["GET", KEY], 40960, 16),
     "hset": Row(["HSET", "h", KEY, "v"]),
     "zadd": Row(["ZADD", "z", "__rand_int__", KEY]),
-    "hget": Row(["HGET", "h", KEY]),
+    "hget": Row(["HGET", "h", KEY], needs="hset"),
     "increx": Row(["INCREX", "m:__rand_int__", "UBOUND", "1000", "EX", "600", "ENX"]),
     "limiter": Row(["EVAL", LIMITER, "1", "n:__rand_int__"]),
     "job-script": Row(["EVAL", JOB, "1", "id", VALUE], 1920),
@@ -125,7 +127,8 @@ class Cluster:
 
     def __init__(self, program: Path, stack: contextlib.ExitStack) -> None:
         self.program = program
-        options = ["--election-timeout-ms=5000", "--audit-bytes-per-second=0", "--checkpoint-log-bytes=100gb"]
+        # The work of the audit and the scrub follows the wall clock, so it would make the counts depend on the machine's speed.
+        options = ["--election-timeout-ms=5000", "--audit-bytes-per-second=0", "--scrub-bytes-per-second=0", "--checkpoint-log-bytes=100gb"]
         nodes = stack.enter_context(contextlib.closing(launcher.Cluster(ROOT, options=options, program=program, starts=False)))
         self.dir = Path(nodes.dir)
         self.port, self.follower_port = nodes.ports[1], nodes.ports[2]
@@ -208,6 +211,8 @@ def main() -> int:
             if name == first_json:
                 cluster.store_documents()
             row = ROWS[name]
+            if row.needs:
+                cluster.load(ROWS[row.needs])
             cluster.load(row)  # It creates the keys.
             if args.update:
                 rounds = [per_request(cluster.measure(row), row) for _ in range(ATTEMPTS_COUNT)]
