@@ -4,7 +4,7 @@
 //! -> PSYNC id offset
 //! <- +CONTINUE [new id]                                           then commands
 //!  | +FULLRESYNC id offset   $length RDB | $EOF:mark RDB mark     then commands
-//! -> REPLCONF ACK offset                                          at least every second
+//! -> REPLCONF ACK offset                                          after each commit, and when idle
 //! ```
 //!
 //! While Redis prepares a snapshot, it sends empty lines. After a `rename-command`, it takes
