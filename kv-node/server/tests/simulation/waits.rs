@@ -49,8 +49,8 @@ async fn wait_of_crowd(scene: &Scene, route: Route, request: &str) -> Duration {
     now() - sent_at
 }
 
-/// The longest wait on four connections that get these requests in turn, without regard to replies.
-async fn longest_wait_on_shared_connections(scene: &Scene, route: Route, requests: &[&str]) -> Duration {
+/// The sorted waits on four connections that get these requests in turn, without regard to replies.
+async fn waits_on_shared_connections(scene: &Scene, route: Route, requests: &[&str]) -> Vec<Duration> {
     const REQUESTS_COUNT: usize = 100;
     // A connection counts as shared after the first of its requests has waited behind another.
     const WARM_UP_COUNT: usize = 10;
@@ -73,7 +73,9 @@ async fn longest_wait_on_shared_connections(scene: &Scene, route: Route, request
         waits.split_off(WARM_UP_COUNT)
     };
     let sockets = connect(scene, route, 4).await;
-    join_all(sockets.into_iter().enumerate().map(client)).await.concat().into_iter().max().expect("there are waits")
+    let mut waits = join_all(sockets.into_iter().enumerate().map(client)).await.concat();
+    waits.sort();
+    waits
 }
 
 fn assert_within(name: &str, wait: Duration, unit: Duration, count_max: f64) {
@@ -104,19 +106,28 @@ fn the_reads_of_a_crowd_share_a_round_trip() {
 #[test]
 fn a_write_on_a_shared_connection_makes_the_next_sync() {
     play(NEAR, |scene, Routes { leader, follower }| async move {
-        let rows: [(&str, Route, &[&str]); 6] = [
+        let rows: [(&str, Route, &[&str]); 5] = [
             ("leader", leader, &[WRITE, READ, WRITE]),
             ("follower", follower, &[WRITE, READ, WRITE]),
             ("only scripts", leader, &[SCRIPT]),
             ("scripts and writes", leader, &[SCRIPT, WRITE, WRITE, READ, WRITE]),
-            ("a follower's scripts and writes", follower, &[SCRIPT, WRITE, WRITE, READ, WRITE]),
             ("proxy", Route::Proxy, &[WRITE]),
         ];
         for (name, route, requests) in rows {
-            assert_within(name, longest_wait_on_shared_connections(&scene, route, requests).await, SYNC, 2.1);
+            let waits = waits_on_shared_connections(&scene, route, requests).await;
+            assert_within(name, waits[waits.len() - 1], SYNC, 2.1);
         }
-        // The leader cannot tell that these are shared, so a round may wait for them in vain.
-        let wait = longest_wait_on_shared_connections(&scene, follower, &[SCRIPT]).await;
-        assert_within("only scripts on a follower", wait, SYNC, 3.1);
+    });
+}
+
+#[test]
+fn a_script_on_a_shared_connection_of_a_follower_makes_the_next_sync() {
+    play(NEAR, |scene, Routes { follower, .. }| async move {
+        for requests in [&[SCRIPT, WRITE, WRITE, READ, WRITE][..], &[SCRIPT]] {
+            let waits = waits_on_shared_connections(&scene, follower, requests).await;
+            assert_within("most", waits[waits.len() * 19 / 20], SYNC, 2.1);
+            // The leader cannot tell that they are shared, so a few rounds wait for them in vain.
+            assert_within("all", waits[waits.len() - 1], SYNC, 3.1);
+        }
     });
 }
