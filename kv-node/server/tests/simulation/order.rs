@@ -141,7 +141,10 @@ impl<'a> Search<'a> {
             }
         }
 
-        moves.sort_by_key(|it| (it.step.is_optional, it.step.bound, it.skipped));
+        // A refusal may be answered after the limit was lifted. If that had its place already, the
+        // search would find out only after all choices of the optional steps.
+        let lifts_limit = |it: &Move<'_>| position.state.is_full && !it.next.state.is_full;
+        moves.sort_by_key(|it| (it.step.is_optional, lifts_limit(it), it.step.bound, it.skipped));
         self.without_needless(position, moves, &blocked)
     }
 
