@@ -25,6 +25,7 @@
 //! |---|---|
 //! | add late requests to a batch that is submitted already | adding must be atomic with the event loop's taking, and each check at the start of a batch is needed twice |
 //! | take the submission back, and submit it again | each arrival encodes all earlier requests again |
+//! | read and parse the next batch during a commit | each arrival wakes the session, which costs as much as it saves |
 //! | several batches of one session under way | a refusal of one batch would have to stop the next, which the event loop may have sent |
 
 use std::future::poll_fn;
