@@ -46,7 +46,8 @@ impl IntakeGate {
     /// Takes the next step. The node `is_idle` if all of its commands have outcomes.
     pub(super) fn follow(&mut self, now: Duration, must_wait: bool, is_idle: bool) {
         self.follow_calls(now);
-        let (must_wait, is_idle) = (must_wait || self.pace.must_wait(now), is_idle && self.pace.is_idle());
+        let must_wait = must_wait || self.pace.must_wait(now);
+        let is_idle = is_idle && self.pace.is_idle();
         self.stage = match self.stage {
             Stage::Open | Stage::Holding { .. } if must_wait => {
                 self.intake.close();
